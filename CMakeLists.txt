@@ -1,5 +1,5 @@
 cmake_minimum_required(VERSION 3.25)
-project(proconsul VERSION 0.2.0 LANGUAGES C)
+project(proconsul VERSION 0.3.0 LANGUAGES C)
 
 set(CMAKE_C_STANDARD 17)
 set(CMAKE_C_STANDARD_REQUIRED ON)
@@ -99,9 +99,12 @@ proconsul_module(base SOURCES server/base/*.c LINK kv PkgConfig::LIBUV PkgConfig
 # Pure as well: the gossip protocol without its sockets.
 proconsul_module(gossip SOURCES server/gossip/gossip*.c server/gossip/keyring.c LINK base PkgConfig::OPENSSL PkgConfig::ZLIB)
 proconsul_module(config SOURCES server/config/*.c LINK state base)
-proconsul_module(server SOURCES server/server*.c server/client*.c server/host*.c server/process.c server/reconcile*.c server/mirror*.c server/agent/*.c server/cli/*.c server/gossip/[emprs]*.c server/http/*.c
+proconsul_module(server SOURCES server/server*.c server/client*.c server/host*.c server/process.c server/reconcile*.c server/mirror*.c server/agent/*.c server/cli/*.c server/explain/*.c server/gossip/[emprs]*.c server/http/*.c
                                 server/json/*.c server/net/*.c server/replica/*.c server/rpc/*.c server/snapshot/*.c server/v1/*.c
                  LINK config dns state session raft gossip base llhttp PkgConfig::CARES PkgConfig::OPENSSL PkgConfig::ZLIB)
+
+file(GLOB UI_FILES CONFIGURE_DEPENDS server/ui/*)
+set_source_files_properties(server/v1/ui.c PROPERTIES OBJECT_DEPENDS "${UI_FILES}" COMPILE_DEFINITIONS UI_DIR="${PROJECT_SOURCE_DIR}/server/ui")
 
 add_executable(proconsul server/main.c)
 target_link_libraries(proconsul PRIVATE server)

@@ -2,6 +2,8 @@
 
 #include <assert.h>
 
+#include "kv/witness.h"
+
 /* A record: flags, LockIndex, CreateIndex, ModifyIndex (u64 each), session, then the value. */
 enum { KV_RECORD_HEAD_BYTES = 4 * sizeof(uint64_t) + UUID_BYTES };
 
@@ -179,18 +181,21 @@ static int kv_holding_change(struct store_txn *txn, const struct uuid *session, 
     return !held && rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
 }
 
+/* `to` NULL: the key is deleted. */
 static int kv_holder_change(struct store_txn *txn, struct slice key, const struct uuid *from,
                             const struct uuid *to)
 {
     int rc = STORE_OK;
 
-    if (uuid_equal(from, to)) {
+    if (to != NULL && uuid_equal(from, to)) {
         return STORE_OK;
     }
     if (!uuid_is_zero(from)) {
+        witness_tell(txn, to == NULL ? WITNESS_DELETED : WITNESS_RELEASED, from, key);
         rc = kv_holding_change(txn, from, key, false);
     }
-    if (rc == 0 && !uuid_is_zero(to)) {
+    if (rc == 0 && to != NULL && !uuid_is_zero(to)) {
+        witness_tell(txn, WITNESS_ACQUIRED, to, key);
         rc = kv_holding_change(txn, to, key, true);
     }
     return rc;
@@ -305,6 +310,7 @@ int kv_lock(struct store_txn *txn, uint64_t index, struct slice key, struct slic
     }
     const bool held = uuid_equal(&previous.session, session);
     if (!held && !uuid_is_zero(&previous.session)) {
+        witness_tell(txn, WITNESS_REFUSED, session, key);
         *granted = false;
         return STORE_OK;
     }
@@ -376,7 +382,7 @@ static int kv_remove_entry(struct store_txn *txn, uint64_t index, struct slice k
     assert(index > 0);
     int rc = store_delete(txn, STORE_KV, key);
     if (rc == 0) {
-        rc = kv_holder_change(txn, key, &holder, &kv_no_session);
+        rc = kv_holder_change(txn, key, &holder, NULL);
     }
     buffer_put_u64(&record, index);
     if (rc == 0) {

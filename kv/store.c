@@ -52,6 +52,7 @@ static const char *const store_dbi_names[STORE_DBI_COUNT] = {
     [STORE_STAGED] = "staged",
     [STORE_SETTING] = "setting",
     [STORE_ACL] = "acl",
+    [STORE_JOURNAL] = "journal",
     [STORE_FOLDERS] = "folders",
 };
 

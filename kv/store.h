@@ -68,6 +68,7 @@ enum store_table {
     STORE_SETTING,      /* name -> the cluster's settings (server/state/autopilot.h) and its id
                            (server/state/cluster_id.h) */
     STORE_ACL,          /* tokens, policies and roles (server/state/acl.h) */
+    STORE_JOURNAL,      /* id -> what happened, and why (server/state/journal.h) */
     STORE_TABLE_COUNT
 };
 
@@ -85,6 +86,7 @@ enum store_topic {
     STORE_TOPIC_SERVICE,       /* both, and its nodes' checks */
     STORE_TOPIC_COORDINATE,    /* key empty: the table as a whole */
     STORE_TOPIC_ACL,           /* the same */
+    STORE_TOPIC_JOURNAL,       /* the same */
     STORE_TOPIC_COUNT
 };
 
@@ -131,8 +133,9 @@ struct store_txn {
     struct store *store;
     void *mdb_txn;
     bool write;
-    struct buffer changes; /* write: topics and keys noted, in order; see store_changes_* */
-    struct buffer scratch; /* the caller's, for composed keys; freed with the transaction */
+    struct buffer changes;   /* write: topics and keys noted, in order; see store_changes_* */
+    struct buffer scratch;   /* the caller's, for composed keys; freed with the transaction */
+    struct witness *witness; /* the caller's: see witness.h; NULL: none */
     /* The store's. */
     int failure;                   /* what broke the transaction, 0: nothing yet */
     uint64_t used_bytes;           /* write: an upper estimate, for the limit */

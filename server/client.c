@@ -1,5 +1,6 @@
 #include "server/client.h"
 
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -8,12 +9,15 @@
 #include "server/host.h"
 #include "server/net/upstream.h"
 
+enum { CLIENT_PAUSE_MS = 3000 }; /* between two ticks, which are due each second */
+
 struct client {
     struct host host;
     struct upstream *upstream;
     struct client_catalog catalog;
     struct client_dns *dns;        /* NULL: off */
-    struct upstream_call *telling; /* a coordinate; NULL: none */
+    struct upstream_call *telling; /* a coordinate or a note; NULL: none */
+    uint64_t paused_ms, woken_ms;  /* a pause that the servers have yet to hear of; 0: none */
 };
 
 /* All that may be alive: who of them serves is upstream's to find out. */
@@ -117,6 +121,30 @@ static void client_on_left(void *context)
     host_drain(&client->host);
 }
 
+static void client_on_noted(void *context, const struct upstream_answer *answer)
+{
+    struct client *client = context;
+
+    client->telling = NULL;
+    if (answer->status != 0) {
+        client->paused_ms = 0;
+    }
+}
+
+/* Tells the journal, if a server is there. */
+static void client_note(struct client *client, const char *target)
+{
+    const struct upstream_request request = {
+        .method = "PUT",
+        .target = slice_from_text(target),
+        .token = acl_secret_for(&client->host.config->acl, ACL_USE_AGENT),
+        .body = SLICE_EMPTY};
+
+    if (client->telling == NULL && upstream_server_name(client->upstream) != NULL) {
+        client->telling = upstream_call(client->upstream, &request, client_on_noted, client);
+    }
+}
+
 static void client_end(void *owner)
 {
     struct client *client = owner;
@@ -125,6 +153,7 @@ static void client_end(void *owner)
         agent_retire(client->host.agent);
         membership_leave(client->host.membership, client_on_left, client);
     } else {
+        client_note(client, "/v1/internal/note"); /* The stop does not wait for the answer. */
         host_drain(&client->host);
     }
 }
@@ -180,6 +209,25 @@ static void client_tell_coordinate(void *owner)
     buffer_deinit(&body);
 }
 
+/* From outside, a machine that stands still looks like one that is cut off. Only the agent can tell
+ * the journal which it was. */
+static void client_tick(void *owner, uint64_t elapsed_ms)
+{
+    struct client *client = owner;
+    const uint64_t now_ms = uv_hrtime() / 1000000;
+    char target[96];
+
+    if (elapsed_ms >= CLIENT_PAUSE_MS && elapsed_ms > client->paused_ms) {
+        client->paused_ms = elapsed_ms;
+        client->woken_ms = now_ms;
+    }
+    if (client->paused_ms > 0) {
+        (void)snprintf(target, sizeof(target), "/v1/internal/note?paused=%" PRIu64 "&ago=%" PRIu64,
+                       client->paused_ms, now_ms - client->woken_ms);
+        client_note(client, target);
+    }
+}
+
 int client_run(struct config *config)
 {
     static const struct host_role role = {.name = "agent",
@@ -191,6 +239,7 @@ int client_run(struct config *config)
                                           .reload = client_reload,
                                           .on_credentials = client_on_credentials,
                                           .read_metrics = client_read_metrics,
+                                          .tick = client_tick,
                                           .tell_coordinate = client_tell_coordinate};
     struct client *client = calloc(1, sizeof(*client));
 

@@ -348,9 +348,7 @@ static void host_on_watchdog(uv_timer_t *handle)
     metrics_time_ns(host->metrics, METRIC_LOOP_STALL, late_ms * 1000000);
     metrics_gauge(host->metrics, METRIC_LOOP_STALL_MAX, (double)life->stall_ms_max);
     if (!host->stopping) {
-        if (host->role->tick != NULL) {
-            host->role->tick(host->owner, late_ms + life->watchdog_ms);
-        }
+        host->role->tick(host->owner, late_ms + life->watchdog_ms);
         host_metrics_tick(host, now_ms);
         host_coordinate_tick(host, now_ms);
         host_watches_tick(host);
@@ -380,7 +378,7 @@ static int host_open_handles(struct host_life *life, struct errmsg *err)
     (void)uv_timer_init(&life->loop, &life->watchdog);
     life->close_guard.data = life;
     life->watchdog.data = life;
-    life->watchdog_ms = life->host->role->tick != NULL ? HOST_WATCHDOG_MS : HOST_SLOW_MS;
+    life->watchdog_ms = life->host->config->server ? HOST_WATCHDOG_MS : HOST_SLOW_MS;
     life->watchdog_due_ms = uv_hrtime() / 1000000 + life->watchdog_ms;
     (void)uv_timer_start(&life->watchdog, host_on_watchdog, life->watchdog_ms, life->watchdog_ms);
     uv_unref((uv_handle_t *)&life->watchdog);

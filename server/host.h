@@ -42,8 +42,7 @@ struct host_role {
     void (*on_credentials)(void *owner, bool redial);
     /* Updates the gauges that are read off the parts that only this role has. */
     void (*read_metrics)(void *owner);
-    /* Called several times a second while all runs, `elapsed_ms` after the last time. NULL:
-     * there is no need, and the process sleeps longer. */
+    /* Called at least once a second while all runs, `elapsed_ms` after the last time. */
     void (*tick)(void *owner, uint64_t elapsed_ms);
     /* Puts this node's coordinate (v1_own_coordinate) into the catalog. If that fails the next one
      * will do. */

@@ -73,7 +73,9 @@ int host_start_http(struct host *host, struct http_options *options, struct errm
     options->loop = host->loop;
     options->addresses = config->http_address != NULL ? config->http_address : config->client_addr;
     options->port = config->http_port;
-    options->routes = options->upstream != NULL ? v1_client_routes : v1_routes;
+    options->routes =
+        v1_routes_with_ui(&host->v1, options->upstream != NULL ? v1_client_routes : v1_routes);
+    options->home = config->ui_path;
     options->context = &host->v1;
     options->response_headers = config->http_response_headers;
     options->blocked_prefixes = (const char *const *)config->http_blocked_prefixes;

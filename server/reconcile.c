@@ -44,7 +44,8 @@ static void reconcile_on_done(void *context, enum replica_error error,
     }
 }
 
-static void reconcile_propose(struct reconcile *reconcile, const struct buffer *command)
+static void reconcile_propose(struct reconcile *reconcile, const struct buffer *command,
+                              const struct journal_entry *evidence)
 {
     struct reconcile_proposal *proposal = calloc(1, sizeof(*proposal));
 
@@ -60,7 +61,34 @@ static void reconcile_propose(struct reconcile *reconcile, const struct buffer *
     }
     reconcile->proposals = proposal;
     reconcile->in_flight++;
-    replica_propose(reconcile->options.replica, buffer_slice(command), reconcile_on_done, proposal);
+    replica_attest(reconcile->options.replica, buffer_slice(command), evidence, reconcile_on_done,
+                   proposal);
+}
+
+/* The verdict as an entry of the journal, which borrows from `name` and `witnesses`. */
+static struct journal_entry reconcile_testify(const struct reconcile *reconcile,
+                                              enum catalog_member_status status, struct slice name,
+                                              struct buffer *witnesses)
+{
+    const struct membership *membership = reconcile->options.membership;
+    struct journal_entry entry = {.kind = JOURNAL_MEMBER_FAILED, .text[JOURNAL_NODE] = name};
+    size_t voters;
+
+    if (status != CATALOG_MEMBER_FAILED && status != CATALOG_MEMBER_SILENT) {
+        entry.kind = status == CATALOG_MEMBER_ALIVE ? JOURNAL_MEMBER_ALIVE : JOURNAL_MEMBER_LEFT;
+        return entry;
+    }
+    for (size_t i = 0; i < membership_count(membership) && witnesses->size == 0; i++) {
+        const struct member *member = membership_at(membership, i);
+
+        if (slice_equal_nocase(slice_from_text(member->name), name)) {
+            (void)replica_accusers(reconcile->options.replica, &member->id, &voters, witnesses);
+            entry.text[JOURNAL_WITNESSES] = buffer_slice(witnesses);
+            entry.text[JOURNAL_DETAIL] =
+                slice_from_text(member->server_port != 0 ? "server" : "agent");
+        }
+    }
+    return entry;
 }
 
 static void reconcile_on_difference(void *context, enum catalog_member_status status,
@@ -76,7 +104,11 @@ static void reconcile_on_difference(void *context, enum catalog_member_status st
 
     log_write(LOG_INFO, "agent.leader", "member %.*s is %s", (int)name.size, name.data,
               texts[status]);
-    reconcile_propose(context, command);
+    struct buffer witnesses = {0};
+    const struct journal_entry evidence = reconcile_testify(context, status, name, &witnesses);
+
+    reconcile_propose(context, command, &evidence);
+    buffer_deinit(&witnesses);
 }
 
 /* --- whom this server holds for failed --- */
@@ -142,7 +174,8 @@ static void reconcile_judge_member(struct reconcile *reconcile, const struct mem
         .leave_ends_sessions = limits->leave_ends_sessions,
     };
 
-    evidence.accusers = replica_accusers(reconcile->options.replica, &member->id, &evidence.voters);
+    evidence.accusers =
+        replica_accusers(reconcile->options.replica, &member->id, &evidence.voters, NULL);
     const struct reconcile_verdict verdict = reconcile_judge(&evidence);
 
     out->status = verdict.status;

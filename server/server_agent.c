@@ -159,7 +159,10 @@ static void server_agent_send(const struct server_agent *way, struct slice token
         rc == CALLER_EDENIED || rc == CALLER_EMISSING ? malloc(sizeof(*denial)) : NULL;
 
     if (denial == NULL) { /* An empty command fails, and the agent tries again. */
-        replica_propose(way->replica, rc == 0 ? command : SLICE_EMPTY, done, context);
+        const struct journal_entry evidence = {.text[JOURNAL_AGENT] =
+                                                   slice_from_text(way->config->node_name)};
+
+        replica_attest(way->replica, rc == 0 ? command : SLICE_EMPTY, &evidence, done, context);
         return;
     }
     *denial = (struct server_agent_denial){.result = result, .done = done, .context = context};

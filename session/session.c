@@ -2,6 +2,8 @@
 
 #include <assert.h>
 
+#include "kv/witness.h"
+
 #define SESSION_INDEX_NAME SLICE_LITERAL("sessions")
 #define SESSION_NS_PER_MS UINT64_C(1000000)
 
@@ -283,6 +285,7 @@ int session_create(struct store_txn *txn, const struct session_catalog *catalog,
              : store_put(txn, STORE_SESSION, session_id_slice(&created.id), buffer_slice(&record));
     buffer_deinit(&record);
     if (rc == 0) {
+        witness_tell(txn, WITNESS_SESSION_CREATED, &created.id, SLICE_EMPTY);
         rc = session_node_change(txn, created.node, &created.id, true);
     }
     return rc != 0 ? rc : session_changed(txn, index, &created.id);
@@ -453,8 +456,9 @@ static int session_key_end(struct store_txn *txn, struct slice record_key, struc
     return rc;
 }
 
-int session_invalidate(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
-                       const struct uuid *id)
+/* `check_id`: the check that ends it, or empty. */
+static int session_end(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                       const struct uuid *id, struct slice check_id)
 {
     const struct uuid ended = *id; /* The caller's may lie in what is deleted here. */
     struct buffer node = {0};
@@ -482,6 +486,7 @@ int session_invalidate(struct store_txn *txn, uint64_t index, struct session_sta
         buffer_put_string(stamp.obituaries, session.name);
         buffer_put_string(stamp.obituaries, session.node);
     }
+    witness_tell(txn, WITNESS_SESSION_ENDS, &ended, check_id);
     rc = store_visit(txn, STORE_SESSION_KEY, session_id_slice(&ended), session_key_end, &ending);
     if (stamp.obituaries != NULL) {
         buffer_put_string(stamp.obituaries, buffer_slice(&ending.keys));
@@ -495,6 +500,12 @@ int session_invalidate(struct store_txn *txn, uint64_t index, struct session_sta
     }
     buffer_deinit(&node);
     return rc != 0 ? rc : session_changed(txn, index, &ended);
+}
+
+int session_invalidate(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
+                       const struct uuid *id)
+{
+    return session_end(txn, index, stamp, id, SLICE_EMPTY);
 }
 
 /* Checks that turned critical or went, in order. */
@@ -593,10 +604,13 @@ static int session_invalidate_of_node(struct store_txn *txn, uint64_t index,
         return STORE_ENOMEM;
     }
     for (size_t at = ended_before_bytes; at < ended->size; at += UUID_BYTES + sizeof(uint32_t)) {
+        struct reader place =
+            reader_from(slice_from(ended->data + at + UUID_BYTES, sizeof(uint32_t)));
         struct uuid id;
 
         memcpy(id.bytes, ended->data + at, UUID_BYTES);
-        rc = session_invalidate(txn, index, stamp, &id);
+        rc = session_end(txn, index, stamp, &id,
+                         lost != NULL ? lost->check_ids[reader_u32(&place)] : SLICE_EMPTY);
         if (rc != 0) {
             return rc;
         }
@@ -635,6 +649,7 @@ int session_lock(struct store_txn *txn, uint64_t index, struct session_stamp sta
         return rc;
     }
     if (delay_runs) {
+        witness_tell(txn, WITNESS_DELAYED, id, key);
         *granted = false;
         *delayed = true;
         return STORE_OK;

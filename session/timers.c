@@ -16,7 +16,8 @@ enum {
 struct session_timer {
     struct uuid id;
     uint64_t due_ms;
-    size_t slot; /* where the table points back from */
+    size_t slot;                     /* where the table points back from */
+    struct session_renewal *renewal; /* owned; NULL: none is known */
 };
 
 struct session_timers {
@@ -41,6 +42,7 @@ int session_timers_new(struct session_timers **out)
 void session_timers_free(struct session_timers *timers)
 {
     if (timers != NULL) {
+        session_timers_clear(timers);
         free(timers->heap);
         free(timers->slots);
         free(timers);
@@ -49,7 +51,9 @@ void session_timers_free(struct session_timers *timers)
 
 void session_timers_clear(struct session_timers *timers)
 {
-    timers->count = 0;
+    while (timers->count > 0) {
+        free(timers->heap[--timers->count].renewal);
+    }
     if (timers->slots != NULL) {
         memset(timers->slots, 0, timers->slot_count * sizeof(*timers->slots));
     }
@@ -169,6 +173,7 @@ static void timers_sift(struct session_timers *timers, size_t position, struct s
 static void timers_remove_at(struct session_timers *timers, size_t position)
 {
     assert(position < timers->count);
+    free(timers->heap[position].renewal);
     timers_slot_free(timers, timers->heap[position].slot);
     timers->count--;
     if (position < timers->count) {
@@ -187,11 +192,12 @@ int session_timers_retry(struct session_timers *timers, const struct uuid *id, u
         }
     }
     const size_t slot = timers_slot_find(timers, id);
-    const struct session_timer timer = {.id = *id, .due_ms = due_ms, .slot = slot};
+    struct session_timer timer = {.id = *id, .due_ms = due_ms, .slot = slot};
     size_t position;
 
     if (timers->slots[slot] != 0) {
         position = timers->slots[slot] - 1;
+        timer.renewal = timers->heap[position].renewal;
     } else {
         position = timers->count++;
     }
@@ -227,6 +233,29 @@ void session_timers_remove(struct session_timers *timers, const struct uuid *id)
 bool session_timers_has(const struct session_timers *timers, const struct uuid *id)
 {
     return timers->count > 0 && timers->slots[timers_slot_find(timers, id)] != 0;
+}
+
+void session_timers_renewed(struct session_timers *timers, const struct uuid *id, uint64_t now_ms,
+                            struct slice sender)
+{
+    assert(session_timers_has(timers, id));
+    struct session_timer *timer = &timers->heap[timers->slots[timers_slot_find(timers, id)] - 1];
+
+    free(timer->renewal);
+    timer->renewal = malloc(sizeof(*timer->renewal) + sender.size);
+    if (timer->renewal != NULL) {
+        *timer->renewal = (struct session_renewal){.at_ms = now_ms, .size = sender.size};
+        memcpy(timer->renewal->sender, sender.data, sender.size);
+    }
+}
+
+struct session_renewal *session_timers_take_renewal(struct session_timers *timers)
+{
+    assert(timers->count > 0);
+    struct session_renewal *renewal = timers->heap[0].renewal;
+
+    timers->heap[0].renewal = NULL;
+    return renewal;
 }
 
 uint64_t session_timers_next_ms(const struct session_timers *timers)

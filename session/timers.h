@@ -23,6 +23,18 @@ int session_timers_reset(struct session_timers *timers, const struct uuid *id, u
 void session_timers_remove(struct session_timers *timers, const struct uuid *id);
 bool session_timers_has(const struct session_timers *timers, const struct uuid *id);
 
+/* A session's last renewal: the evidence if it expires. */
+struct session_renewal {
+    uint64_t at_ms;
+    size_t size;
+    char sender[]; /* the caller's bytes */
+};
+/* Keeps a copy with the session's timer, which must run. Without memory none is known. */
+void session_timers_renewed(struct session_timers *timers, const struct uuid *id, uint64_t now_ms,
+                            struct slice sender);
+/* Of the timer that is due next; there must be one. Returns owned; NULL: none is known. */
+struct session_renewal *session_timers_take_renewal(struct session_timers *timers);
+
 /* When the next one is due; UINT64_MAX if none runs. */
 uint64_t session_timers_next_ms(const struct session_timers *timers);
 /* Takes out one session that is due at now_ms. False when none is. The caller proposes its end, and

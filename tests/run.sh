@@ -18,7 +18,7 @@ libssl-dev node-llhttp libcmocka-dev clang-format python3 python3-pytest python3
 packages_full="clang clang-tidy libclang-rt-14-dev curl dnsutils ldnsutils iproute2 procps nftables musl-tools
 patroni postgresql pgbouncer dnsmasq-base unbound prometheus python3-dnspython python3-psycopg2 python3-consul
 bind9 dnsdist haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor libsystemd-shared
-debootstrap file git lintian python3-msgpack strace systemd"
+debootstrap file git lintian python3-msgpack strace systemd chromium chromium-driver python3-selenium fonts-dejavu-core"
 # Unpacked into build/unpacked: once installed, the former would take /etc/resolv.conf over. The latter, which must be of the
 # same version, is also installed, for what it depends on.
 packages_unpacked="systemd-resolved libsystemd-shared"

@@ -132,6 +132,7 @@ int cli_completion(const struct cli_call *call);
 int cli_debug(const struct cli_call *call);
 int cli_event(const struct cli_call *call);
 int cli_exec(const struct cli_call *call);
+int cli_explain(const struct cli_call *call);
 int cli_force_leave(const struct cli_call *call);
 int cli_info(const struct cli_call *call);
 int cli_join(const struct cli_call *call);

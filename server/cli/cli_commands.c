@@ -358,6 +358,12 @@ static const struct cli_option event_options[] = {
     {"tag", CLI_TEXT, "regexp", "And the service has such a tag."},
     CLI_END,
 };
+static const struct cli_option explain_options[] = {
+    {"since", CLI_TEXT, "time", "From so long ago (90m), or from then on (2026-01-31T12:00:00Z)."},
+    CLI_FORMAT,
+    {0},
+};
+
 static const struct cli_option force_leave_options[] = {
     {"prune", CLI_SWITCH, NULL, "It is not listed any more, either."},
     CLI_END,
@@ -484,6 +490,16 @@ const struct cli_command cli_commands[] = {
      .raw = true,
      .arguments_max = CLI_ARGUMENTS_ANY,
      .run = cli_exec},
+    {.name = "explain",
+     .synopsis = "Tells who held a lock, and why that changed",
+     .arguments = "[options] [node|service] NAME",
+     .about = "NAME is a key, or a node or a service. Each change comes with its cause, the "
+              "evidence, and what to do. See docs/journal.md.",
+     .examples = "explain service/pg-ha-cluster/leader\nexplain -since=2h node db-11\nexplain "
+                 "-format=json service patroni",
+     .options = explain_options,
+     .arguments_max = 2,
+     .run = cli_explain},
     {.name = "force-leave",
      .synopsis = "Gives up a failed member",
      .arguments = "[options] name",

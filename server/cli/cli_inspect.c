@@ -38,6 +38,7 @@ static const struct {
     [STORE_STAGED] = {"Staged", false},
     [STORE_SETTING] = {"Autopilot", false},
     [STORE_ACL] = {"ACL", false},
+    [STORE_JOURNAL] = {"Journal", false},
 };
 
 /* --- sums by name --- */

@@ -340,6 +340,7 @@ void config_free(struct config *config)
     free(config->data_dir);
     free(config->pid_file);
     free(config->metrics_prefix);
+    free(config->ui_path);
     config_free_strings(config->metrics_filters, config->metrics_filter_count);
     free(config->bind_addr);
     free(config->client_addr);

@@ -121,6 +121,8 @@ struct config {
     int64_t prometheus_retention_ns;      /* telemetry.prometheus_retention_time; 0: not offered */
     const char *statsd_addresses[2];      /* telemetry.statsd_address, dogstatsd_addr; "": none */
     const json_t *statsd_tags;            /* telemetry.dogstatsd_tags, or NULL */
+    bool disable_journal;                 /* ours */
+    char *ui_path;                        /* of the page, between slashes; NULL: it is off */
     bool http_unprintable;                /* paths may hold bytes that nobody can print */
     bool leave_on_terminate;              /* SIGTERM leaves in order: status 0, else 1 (Consul's) */
     bool skip_leave_on_interrupt;         /* true on servers: SIGINT does not leave */

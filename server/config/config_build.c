@@ -100,6 +100,30 @@ static void build_log_level(struct config_builder *builder)
     }
 }
 
+static void build_ui(struct config_builder *builder)
+{
+    static const char letters[] =
+        "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789/_-";
+    const char *given = builder_text(builder, "ui_config.content_path",
+                                     builder_text(builder, "ui_content_path", ""));
+    const char *name = given[0] == '\0' ? "ui" : given + strspn(given, "/");
+    const size_t size = strlen(name);
+    char path[128];
+
+    (void)snprintf(path, sizeof(path), "/%.100s%s", name,
+                   size > 0 && name[size - 1] == '/' ? "" : "/");
+    if (size > 100 || strspn(name, letters) < size || strstr(path, "//") != NULL ||
+        strncmp(path, "/v1/", 4) == 0) {
+        builder_fail(builder,
+                     "ui-content-path can only contain up to 100 alphanumeric, -, _, or /, and "
+                     "cannot be / or lie below /v1/. received: %.100s",
+                     given);
+    } else if (builder_bool(builder, "ui_config.enabled",
+                            builder_bool(builder, "ui", builder->dev))) {
+        builder->config->ui_path = builder_copy(builder, path);
+    }
+}
+
 static void build_autopilot(struct config_builder *builder)
 {
     struct autopilot_config *autopilot = &builder->config->autopilot;
@@ -205,6 +229,8 @@ static void build_limits(struct config_builder *builder)
         builder_ms(builder, "check_update_interval", 300 * CONFIG_SECOND_NS);
     config->reloadable.check_output_bytes_max = (uint32_t)builder_int(
         builder, "check_output_max_size", 4096, 1, CONFIG_CHECK_OUTPUT_BYTES_LIMIT);
+    config->disable_journal = builder_bool(builder, "disable_journal", false);
+    build_ui(builder);
     config->http_unprintable = builder_bool(builder, "disable_http_unprintable_char_filter", false);
     config->reloadable.discard_check_output = builder_bool(builder, "discard_check_output", false);
     config->reloadable.script_checks = builder_bool(builder, "enable_script_checks", false);

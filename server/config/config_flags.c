@@ -84,8 +84,8 @@ const struct config_flag config_flag_table[] = {
     FLAG("server", "server", "Run a server; else it is a client agent."),
     FLAG("server-port", "ports.server", "Port of what servers say to each other."),
     FLAG("syslog", "enable_syslog", "Log to syslog, too."),
-    FLAG("ui", "ui", "No effect."),
-    FLAG("ui-content-path", "ui_content_path", "No effect."),
+    FLAG("ui", "ui", "Serves the page at /ui/."),
+    FLAG("ui-content-path", "ui_content_path", "Another path for the page."),
     FLAG("ui-dir", "ui_dir", "No effect."),
 };
 const size_t config_flag_count = sizeof(config_flag_table) / sizeof(config_flag_table[0]);

@@ -140,6 +140,7 @@ struct http_options {
     const char *const *blocked_prefixes; /* of paths that are refused */
     size_t blocked_count;
     bool unprintable;               /* serves paths with unprintable characters, too */
+    const char *home;               /* where "/" leads; NULL: nowhere */
     const char *datacenter;         /* the only one that can be asked for */
     const char *spool_dir;          /* a folder for bodies that are too large for memory */
     const char *node_name;          /* this agent's */
@@ -416,6 +417,9 @@ void http_read_cache_header(struct http_request *request);
 
 /* An empty buffer to encode a command in; valid until the handler returns. */
 struct buffer *http_command(struct http_request *request);
+/* Who has sent the request, as evidence for the journal. It borrows from the request, and from the
+ * server until the next call. */
+struct journal_entry http_evidence(const struct http_request *request);
 /* command_vet for the request's caller. False: it has answered. */
 bool http_write_vet(struct http_request *request, struct slice command);
 /* Vets and proposes the command; `done` is called on the loop with the result, or not at all: a

@@ -248,11 +248,13 @@ struct http_server {
     struct http_client nobody; /* clients of unknown address */
     struct buffer spares[HTTP_SPARE_BUFFERS_MAX];
     size_t spare_count;
-    struct buffer out;     /* the head of an answer is composed here, with a short body */
-    struct buffer packed;  /* a body in one go is compressed here */
-    struct buffer body;    /* reads put their result here */
-    struct buffer command; /* commands are encoded here */
-    struct store_txn txn;  /* of all reads, reset in between */
+    struct buffer out;        /* the head of an answer is composed here, with a short body */
+    struct buffer packed;     /* a body in one go is compressed here */
+    struct buffer body;       /* reads put their result here */
+    struct buffer command;    /* commands are encoded here */
+    unsigned char sender[16]; /* the last address that http_evidence has written, */
+    char sender_text[INET6_ADDRSTRLEN]; /* and its text */
+    struct store_txn txn;               /* of all reads, reset in between */
     bool txn_open;
     struct http_gzip_pool gzip;
     uint64_t gzip_turn_ms;                      /* by uv_now: the turn that compressed last, */

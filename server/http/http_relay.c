@@ -305,7 +305,11 @@ bool http_relay_takes(struct http_request *request)
     }
     const struct http_route *route = http_route_find(http, request->path);
 
-    if (route == NULL || !route->relayed) {
+    const char *home = http->options.home;
+    const bool lacks_slash =
+        home != NULL && slice_equal(request->path, slice_from(home, strlen(home) - 1));
+
+    if (route == NULL || !route->relayed || lacks_slash) {
         return false;
     }
     request->private->known = true;

@@ -282,7 +282,6 @@ static bool reply_send_packed_text(struct http_request *request, int status,
 static void reply_log_failure(const struct http_request *request, struct slice error)
 {
     static const struct rate lines = {.limited = true, .per_second = 1, .burst = 100};
-    static const unsigned char zeros[12];
     const struct caller *caller = &request->caller;
     const bool acl = slice_starts_with(request->path, SLICE_LITERAL("/v1/acl/"));
     const bool secret = acl || http_has_param(request, "token") ||
@@ -292,7 +291,6 @@ static void reply_log_failure(const struct http_request *request, struct slice e
     const struct slice accessor = caller->rights == NULL ? SLICE_EMPTY : caller->rights->accessor;
     const char *agent = http_agent_node(request);
     size_t url_size = acl ? strlen("/v1/acl/") : request->path.size, error_size = 0;
-    char from[INET6_ADDRSTRLEN] = "";
 
     if (!rate_take(&request->conn->http->failures, &lines, uv_hrtime())) {
         return;
@@ -303,13 +301,11 @@ static void reply_log_failure(const struct http_request *request, struct slice e
     while (error_size < error.size && !(secret && strchr(":\"", error.data[error_size]) != NULL)) {
         error_size++;
     }
-    (void)uv_inet_ntop(memcmp(caller->address + 4, zeros, 12) == 0 ? AF_INET : AF_INET6,
-                       caller->address, from, sizeof(from));
     log_write(LOG_ERROR, "agent.http",
               "Request error: method=%s url=%.*s from=%s error=\"%.*s\" agent=%s accessorID=%.*s",
               request->conn->method, (int)(url_size < 512 ? url_size : 512), request->path.data,
-              from, (int)error_size, error.data, agent != NULL ? agent : "", (int)accessor.size,
-              accessor.data);
+              http_evidence(request).text[JOURNAL_ADDRESS].data, (int)error_size, error.data,
+              agent != NULL ? agent : "", (int)accessor.size, accessor.data);
 }
 
 static void reply_send_text(struct http_request *request, int status, const char *content_type,

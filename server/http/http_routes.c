@@ -234,7 +234,13 @@ bool http_route_check(struct http_request *request)
         return false;
     }
     if (slice_equal(request->path, SLICE_LITERAL("/"))) {
-        http_reply_text(request, 200, SLICE_LITERAL("Consul Agent"));
+        const char *home = request->conn->http->options.home;
+
+        if (home != NULL) {
+            redirect_to(request, slice_from_text(home));
+        } else {
+            http_reply_text(request, 200, SLICE_LITERAL("Consul Agent"));
+        }
         return false;
     }
     const struct http_route *route = http_route_find(request->conn->http, request->path);

@@ -51,6 +51,27 @@ struct buffer *http_command(struct http_request *request)
     return command;
 }
 
+struct journal_entry http_evidence(const struct http_request *request)
+{
+    static const unsigned char zeros[12];
+    struct http_server *http = request->conn->http;
+    const struct caller *caller = &request->caller;
+    const char *agent = http_agent_node(request);
+
+    if (memcmp(http->sender, caller->address, sizeof(http->sender)) != 0) {
+        memcpy(http->sender, caller->address, sizeof(http->sender));
+        (void)uv_inet_ntop(memcmp(caller->address + 4, zeros, sizeof(zeros)) == 0 ? AF_INET
+                                                                                  : AF_INET6,
+                           caller->address, http->sender_text, sizeof(http->sender_text));
+    }
+    return (struct journal_entry){
+        .text = {
+            [JOURNAL_ADDRESS] = slice_from_text(http->sender_text),
+            [JOURNAL_AGENT] = slice_from_text(agent != NULL ? agent : http->options.node_name),
+            [JOURNAL_ACCESSOR] = caller->rights != NULL ? caller->rights->accessor : SLICE_EMPTY,
+        }};
+}
+
 bool http_write_vet(struct http_request *request, struct slice command)
 {
     struct http_server *http = request->conn->http;
@@ -85,5 +106,12 @@ void http_write_start(struct http_request *request, struct slice command,
     metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC, 1);
     request->private->write_done = done != NULL ? done : write_answer;
     http_request_hold(request);
-    replica_propose(request->conn->http->options.replica, command, write_on_done, request);
+    if (command_news(command) == COMMAND_NO_NEWS) {
+        replica_propose(request->conn->http->options.replica, command, write_on_done, request);
+    } else {
+        const struct journal_entry evidence = http_evidence(request);
+
+        replica_attest(request->conn->http->options.replica, command, &evidence, write_on_done,
+                       request);
+    }
 }

@@ -10,6 +10,9 @@ data_dir = "/var/lib/proconsul"
 # A host with several addresses says at which one the others reach it.
 #bind_addr = "10.0.0.1"
 
+# The page, at http://127.0.0.1:8500/ui/.
+ui = true
+
 # Three or five hosts are servers.
 #server           = true
 #bootstrap_expect = 3

@@ -224,6 +224,31 @@ bool message_get_standing(struct slice payload, struct message_standing *standin
     return reader_done(&reader) && (flags & ~(STANDING_FRESH | STANDING_LED)) == 0;
 }
 
+void message_put_vitals(struct buffer *out, const struct replica_condition *condition)
+{
+    buffer_put_string(out, slice_from_text(condition->version));
+    buffer_put_u64(out, condition->applied_index);
+    buffer_put_u64(out, condition->sync_us);
+    buffer_put_u64(out, condition->state_bytes);
+    buffer_put_u64(out, condition->disk_free_bytes);
+    buffer_put_u8(out, condition->short_of_space);
+    buffer_put_u8(out, condition->disk_stalled);
+}
+
+bool message_get_vitals(struct slice payload, struct replica_condition *out)
+{
+    struct reader reader = reader_from(payload);
+    const struct slice version = reader_string(&reader);
+
+    out->applied_index = reader_u64(&reader);
+    out->sync_us = reader_u64(&reader);
+    out->state_bytes = reader_u64(&reader);
+    out->disk_free_bytes = reader_u64(&reader);
+    out->short_of_space = reader_u8(&reader) != 0;
+    out->disk_stalled = reader_u8(&reader) != 0;
+    return reader_done(&reader) && slice_copy_text(version, out->version, sizeof(out->version));
+}
+
 bool message_accused_valid(struct slice payload)
 {
     if (payload.size % UUID_BYTES != 0) {
@@ -252,20 +277,25 @@ bool message_get_read(struct slice payload, uint64_t *request, bool *quorum)
     return reader_done(&reader);
 }
 
-void message_put_renew(struct buffer *out, uint64_t request, const struct uuid *session)
+void message_put_renew(struct buffer *out, uint64_t request, const struct uuid *session,
+                       struct slice sender)
 {
     buffer_put_u64(out, request);
     buffer_append(out, session->bytes, UUID_BYTES);
+    buffer_append_slice(out, sender);
 }
 
-bool message_get_renew(struct slice payload, uint64_t *request, struct uuid *session)
+bool message_get_renew(struct slice payload, uint64_t *request, struct uuid *session,
+                       struct slice *sender)
 {
     struct reader reader = reader_from(payload);
+    struct journal_entry evidence;
     struct slice id;
 
     *request = reader_u64(&reader);
     id = reader_bytes(&reader, UUID_BYTES);
-    if (!reader_done(&reader)) {
+    *sender = slice_from(reader.at, (size_t)(reader.end - reader.at));
+    if (reader.failed || (sender->size > 0 && !journal_decode(*sender, &evidence))) {
         return false;
     }
     memcpy(session->bytes, id.data, UUID_BYTES);

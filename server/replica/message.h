@@ -15,6 +15,7 @@
 #include "kv/uuid.h"
 #include "raft/raft.h"
 #include "server/net/link.h"
+#include "server/replica/replica.h"
 
 enum message_type {
     MESSAGE_RAFT = LINK_TYPE_FIRST,
@@ -32,6 +33,7 @@ enum message_type {
     MESSAGE_SPACE,    /* one byte: whether the sender's disk is full, or almost; no answer */
     MESSAGE_STANDING, /* what a server says of itself; no answer */
     MESSAGE_ACCUSED,  /* the members that a server holds for failed; no answer */
+    MESSAGE_VITALS,   /* follows each MESSAGE_STANDING */
 };
 
 enum {
@@ -105,13 +107,20 @@ struct message_standing {
 void message_put_standing(struct buffer *out, const struct message_standing *standing);
 bool message_get_standing(struct slice payload, struct message_standing *standing);
 
+void message_put_vitals(struct buffer *out, const struct replica_condition *condition);
+bool message_get_vitals(struct slice payload, struct replica_condition *out);
+
 /* Node ids, 16 bytes each, ascending: nothing else may be in MESSAGE_ACCUSED. */
 bool message_accused_valid(struct slice payload);
 
 void message_put_read(struct buffer *out, uint64_t request, bool quorum);
 bool message_get_read(struct slice payload, uint64_t *request, bool *quorum);
 
-void message_put_renew(struct buffer *out, uint64_t request, const struct uuid *session);
-bool message_get_renew(struct slice payload, uint64_t *request, struct uuid *session);
+/* `sender`: an encoded journal_entry; empty as long as a server of a version without the journal
+ * may get it. */
+void message_put_renew(struct buffer *out, uint64_t request, const struct uuid *session,
+                       struct slice sender);
+bool message_get_renew(struct slice payload, uint64_t *request, struct uuid *session,
+                       struct slice *sender);
 
 #endif

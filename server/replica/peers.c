@@ -125,7 +125,7 @@ static void peers_on_frame(void *host, struct link *link, uint8_t type, struct s
     struct peers *peers = host;
 
     if (!peers_hears(peers, link_peer(link))) {
-        if (type == MESSAGE_STANDING) {
+        if (type == MESSAGE_STANDING || type == MESSAGE_VITALS) {
             return; /* A newcomer's first word: membership will tell of it in a moment. */
         }
         peers_on_refused(peers, link, "it is no server of this cluster, and no member");

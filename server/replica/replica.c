@@ -70,6 +70,11 @@ uint64_t replica_clock_ms(struct replica *replica)
         log_write(LOG_WARN, REPLICA_LOG, "this server was paused, extending sessions: pause=%llums",
                   (unsigned long long)(now_ms - replica->seen_ms));
         session_timers_extend(replica->timers, now_ms - replica->seen_ms);
+        replica_note(replica,
+                     &(struct journal_entry){.kind = JOURNAL_NODE_PAUSED,
+                                             .since_ms = replica_wall_ms(replica, replica->seen_ms),
+                                             .text[JOURNAL_NODE] =
+                                                 slice_from_text(replica->options.self.name)});
     }
     replica->seen_ms = now_ms;
     return now_ms;
@@ -192,8 +197,8 @@ static void replica_send(struct replica *replica, const struct raft_message *mes
     }
 }
 
-static const char *replica_server_name(const struct replica *replica, raft_id id, char *out,
-                                       size_t out_bytes)
+const char *replica_server_name(const struct replica *replica, raft_id id, char *out,
+                                size_t out_bytes)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
 
@@ -232,6 +237,7 @@ static void replica_act_on_leader_changed(struct replica *replica)
     replica_write_leader_changed(replica);
     replica_read_leader_changed(replica);
     replica_session_leader_changed(replica);
+    replica_journal_turn(replica);
     if (replica->options.on_leader_changed != NULL) {
         replica->options.on_leader_changed(replica->options.host);
     }
@@ -264,6 +270,9 @@ static void replica_leadership_changed(struct replica *replica, const struct raf
 
     if (update->role != replica->role) {
         replica_metrics_role(replica, update->role);
+    }
+    if (update->leader != replica->leader) {
+        replica_journal_leader(replica, update->leader);
     }
     replica->role = update->role;
     replica->leader = update->leader;
@@ -306,6 +315,9 @@ void replica_take(struct replica *replica, const struct raft_update *update)
     }
     if (update->configuration_changed) {
         replica_bootstrap_dial(replica);
+        if (replica->role == RAFT_LEADER) {
+            replica_journal_servers_changed(replica);
+        }
     }
     if (update->snapshot_from != 0) {
         replica_snapshot_want(replica, update->snapshot_from, update->snapshot_index);
@@ -395,6 +407,7 @@ static void replica_turn(struct replica *replica)
         replica_session_sweep(replica, now_ms);
         replica_bootstrap_consider(replica);
         replica_cluster_turn(replica);
+        replica_journal_sweep(replica, now_ms);
         replica_autopilot_turn(replica, now_ms);
         replica_membership_turn(replica, now_ms);
     }
@@ -426,6 +439,9 @@ static void replica_on_raft(struct replica *replica, raft_id from, struct slice 
     }
     if (!replica_fresh_takes(replica, &message)) {
         return;
+    }
+    if (message.type == RAFT_TIMEOUT_NOW) {
+        replica->journal.cause = JOURNAL_HANDED_OVER;
     }
     event.message = &message;
     event.entries = replica->entries;
@@ -486,6 +502,9 @@ static void replica_on_frame(void *host, raft_id from, uint8_t type, struct slic
     case MESSAGE_STANDING:
         replica_on_standing(replica, from, payload);
         break;
+    case MESSAGE_VITALS:
+        replica_on_vitals(replica, from, payload);
+        break;
     case MESSAGE_ACCUSED:
         replica_on_accused(replica, from, payload);
         break;
@@ -533,6 +552,9 @@ static void replica_on_peer_down(void *host, raft_id id)
     }
     if (!peers_is_up(replica->peers, id)) {
         replica_space_forget(replica, id);
+        if (replica_vitals_forget(replica, id)) { /* Once, though two connections end. */
+            replica_journal_peer_lost(replica, id);
+        }
         /* When a process dies, our own connection to it ends, too: losing its connection to us
          * proves nothing by itself. */
         replica_step(replica, &event, &rc);
@@ -723,6 +745,8 @@ void replica_free(struct replica *replica)
     store_close(replica->store);
     session_timers_free(replica->timers);
     replica_accused_deinit(replica);
+    buffer_deinit(&replica->journal.notes);
+    buffer_deinit(&replica->journal.heard);
     buffer_deinit(&replica->remote_bytes);
     buffer_deinit(&replica->scratch);
     buffer_deinit(&replica->command);

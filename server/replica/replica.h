@@ -44,6 +44,7 @@ struct replica_options {
     uint64_t state_bytes_max;          /* of the store */
     struct autopilot_config autopilot; /* what a new cluster begins with */
     struct replica_limits limits;
+    bool journal;              /* this server writes to the journal */
     const struct trust *trust; /* who may use the server port (net/port.h); NULL: anybody */
     struct watch_table *watches;
     struct metrics *metrics; /* NULL: nothing is counted */
@@ -86,8 +87,10 @@ void replica_members_changed(struct replica *replica);
 /* This server gets no answer from these members: their node ids, 16 bytes each, ascending. Copied,
  * and told to the other servers if it is news. */
 void replica_accuse(struct replica *replica, struct slice ids);
-/* How many voters hold the member for failed, by their own observation, and how many there are. */
-size_t replica_accusers(const struct replica *replica, const struct uuid *member, size_t *voters);
+/* How many voters hold the member for failed, by their own observation, and how many there are.
+ * Their names are appended to `names`, unless that is NULL. */
+size_t replica_accusers(const struct replica *replica, const struct uuid *member, size_t *voters,
+                        struct buffer *names);
 
 /* --- errors --- */
 
@@ -124,6 +127,14 @@ typedef void (*replica_propose_done)(void *context, enum replica_error error,
  * copied. The answer comes from this server's own apply. */
 void replica_propose(struct replica *replica, struct slice command, replica_propose_done done,
                      void *context);
+
+/* The same, and what the command does is written into the journal, with a copy of the evidence.
+ * This server adds its name. */
+void replica_attest(struct replica *replica, struct slice command,
+                    const struct journal_entry *evidence, replica_propose_done done, void *context);
+/* Writes a copy of the entry into the journal as soon as there is a leader; its time is now, unless
+ * it has one. It is lost if the process ends before, or too many wait. */
+void replica_note(struct replica *replica, const struct journal_entry *note);
 
 /* --- reads --- */
 
@@ -172,9 +183,11 @@ bool replica_has_state(const struct replica *replica);
 /* --- sessions --- */
 
 /* Restarts a session's TTL timer on the leader. `found` is false when it has
- * ended. When found, the local store is up to date enough to show the session in this call. */
+ * ended. When found, the local store is up to date enough to show the session in this call.
+ * `sender` is copied, as evidence for the day when the session expires; it may be NULL. */
 typedef void (*replica_renew_done)(void *context, enum replica_error error, bool found);
-void replica_session_renew(struct replica *replica, const struct uuid *id, replica_renew_done done,
+void replica_session_renew(struct replica *replica, const struct uuid *id,
+                           const struct journal_entry *sender, replica_renew_done done,
                            void *context);
 
 /* --- what operators ask of the leader --- */
@@ -243,6 +256,21 @@ struct replica_peer {
     bool connected; /* to this server, or it is this one */
 };
 size_t replica_peers(const struct replica *replica, struct replica_peer *out, size_t out_max);
+/* What a server tells the others of its condition, once a second. */
+struct replica_condition {
+    char version[32];
+    uint64_t applied_index;
+    uint64_t sync_us; /* of its log: a mean in which the last syncs count most */
+    uint64_t state_bytes, disk_free_bytes;
+    bool short_of_space, disk_stalled;
+};
+struct replica_vitals {
+    struct replica_peer peer;
+    bool heard;                         /* by this server, in the last seconds */
+    struct replica_condition condition; /* zeros: it has told none */
+};
+/* As replica_peers. It asks nobody, so it works without a leader. */
+size_t replica_vitals(const struct replica *replica, struct replica_vitals *out, size_t out_max);
 struct replica_stats {
     uint64_t term, commit_index, applied_index, last_index;
     uint64_t log_bytes;         /* of the log on disk */

@@ -111,7 +111,8 @@ void replica_on_accused(struct replica *replica, raft_id from, struct slice payl
     }
 }
 
-size_t replica_accusers(const struct replica *replica, const struct uuid *member, size_t *voters)
+size_t replica_accusers(const struct replica *replica, const struct uuid *member, size_t *voters,
+                        struct buffer *names)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
     size_t count = 0;
@@ -119,6 +120,8 @@ size_t replica_accusers(const struct replica *replica, const struct uuid *member
     *voters = 0;
     for (size_t i = 0; i < configuration->count; i++) {
         const raft_id id = configuration->servers[i].id;
+        const size_t before = count;
+        char name[GOSSIP_NAME_BYTES_MAX + 1];
 
         if (!configuration->servers[i].voter) {
             continue;
@@ -131,6 +134,10 @@ size_t replica_accusers(const struct replica *replica, const struct uuid *member
                 count += replica->accusers[k].id == id &&
                          accused_has(&replica->accusers[k].accused, member);
             }
+        }
+        if (names != NULL && count > before) {
+            buffer_printf(names, "%s%s", before > 0 ? ", " : "",
+                          replica_server_name(replica, id, name, sizeof(name)));
         }
     }
     return count;

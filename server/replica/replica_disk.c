@@ -24,6 +24,9 @@ void replica_on_log_synced(void *host, uint64_t sync_us, size_t entries, size_t 
     if (atomic_load(&replica->leads)) {
         metrics_time_ns(replica->options.metrics, METRIC_RAFT_LEADER_DISPATCH_LOG, sync_us * 1000);
     }
+    const uint64_t before_us = atomic_load(&replica->sync_us);
+
+    atomic_store(&replica->sync_us, before_us == 0 ? sync_us : (3 * before_us + sync_us) / 4);
     slow->count++;
     slow->sum_us += sync_us;
     if (slow->count < REPLICA_SLOW_SYNCS) {

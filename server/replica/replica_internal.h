@@ -72,15 +72,21 @@ enum {
     REPLICA_SNAPSHOT_LOG_MS = 60 * 1000, /* between two log lines about that */
     REPLICA_EXPIRIES_MAX = 64,           /* session ends proposed in one turn */
     REPLICA_TOKENS_MAX = 4096,
-    REPLICA_OPERATE_BYTES_MAX = 1024, /* of what an operator names */
-    REPLICA_REQUESTS_MAX = 256,       /* of operators, at one time */
-    REPLICA_AUTOPILOT_MS = 500,       /* between looks at the servers' health */
-    REPLICA_DEAD_MS = 5 * 1000,       /* without a word over any link: a server may be dead */
-    REPLICA_WIPED_MS = 10 * 1000,     /* a voter that is fresh for so long has lost its log */
-    REPLICA_SLOW_SYNCS = 64,          /* syncs of the log, whose mean is judged */
-    REPLICA_SLOW_SYNC_MS = 50,        /* a mean that is worth a warning */
-    FRESH_CHOSEN_MAX = 8,             /* servers that this one has chosen, one after the other */
-    REPLICA_BAN_MS = 60 * 1000,       /* a server that an operator took out is not added again */
+    REPLICA_OPERATE_BYTES_MAX = 1024,    /* of what an operator names */
+    REPLICA_REQUESTS_MAX = 256,          /* of operators, at one time */
+    REPLICA_AUTOPILOT_MS = 500,          /* between looks at the servers' health */
+    REPLICA_DEAD_MS = 5 * 1000,          /* without a word over any link: a server may be dead */
+    REPLICA_WIPED_MS = 10 * 1000,        /* a voter that is fresh for so long has lost its log */
+    REPLICA_SLOW_SYNCS = 64,             /* syncs of the log, whose mean is judged */
+    REPLICA_SLOW_SYNC_MS = 50,           /* a mean that is worth a warning */
+    FRESH_CHOSEN_MAX = 8,                /* servers that this one has chosen, one after the other */
+    REPLICA_BAN_MS = 60 * 1000,          /* a server that an operator took out is not added again */
+    REPLICA_OUTAGE_MS = 3000,            /* without a leader: more than an election */
+    REPLICA_NOTES_BYTES_MAX = 32 * 1024, /* of entries for the journal that wait for a leader */
+    REPLICA_SENDER_LOCKS_MAX =
+        300, /* writes of sessions and locks in 10 s: then the journal mutes */
+    REPLICA_SENDER_WINDOW_MS = 10 * 1000,
+    REPLICA_SENDERS = 127,
 };
 
 static_assert(REPLICA_LEASE_MS < REPLICA_ELECTION_MS,
@@ -136,6 +142,7 @@ struct replica_renewal {
     uint64_t index;
     bool found;
     struct uuid id;
+    struct buffer sender; /* an encoded journal_entry, or empty */
     replica_renew_done done;
     void *context;
 };
@@ -148,6 +155,8 @@ struct replica_remote_renewal {
     raft_id from;
     uint64_t request;
     struct uuid id;
+    size_t sender_size;
+    char sender[]; /* as a replica_renewal's */
 };
 
 /* A question to the core, whose answer belongs to another server or to a batch of local reads. */
@@ -236,6 +245,8 @@ struct replica_standing {
     uint64_t heard_ms; /* when it last did */
     struct message_standing said;
     uint64_t led_changed_ms; /* when said.led last changed; 0: never */
+    bool has_vitals;         /* it has told `condition` since it last connected */
+    struct replica_condition condition;
 };
 
 /* replica_accused.c: whom another server holds for failed. */
@@ -247,7 +258,8 @@ struct replica_accuser {
 /* replica_space.c */
 struct replica_space {
     uint64_t checked_ms;
-    size_t unchecked_bytes; /* of writes since then */
+    size_t unchecked_bytes;   /* of writes since then */
+    struct store_usage usage; /* as it was found then */
     bool store_full;
     bool low;                            /* less than twice the reserve is left */
     bool announced;                      /* to the others: that it is low or full here */
@@ -257,6 +269,26 @@ struct replica_space {
     uint64_t retry_ms; /* when to ask others to take over again */
     unsigned tries;
     bool alone_logged; /* that no server can take over */
+};
+
+/* replica_journal.c */
+struct replica_sender {
+    uint64_t hash;   /* of its address and agent */
+    uint64_t window; /* in which it has sent `count` commands */
+    uint32_t count;
+    bool muted;
+};
+struct replica_journal {
+    bool on;
+    struct buffer notes; /* commands, as strings */
+    bool noting;         /* the first of them is proposed */
+    struct replica_sender senders[REPLICA_SENDERS];
+    /* The last leader that this server has lost. */
+    raft_id former;
+    enum journal_cause cause;
+    uint64_t lost_ms;    /* when it was last heard; 0: there was none */
+    struct buffer heard; /* once that is an outage: how many voters were left */
+    uint64_t refused;    /* requests that found no leader since */
 };
 
 /* Commands that another server forwarded, waiting for the turn. */
@@ -291,6 +323,7 @@ struct replica {
 
     uv_async_t *durable_async;
     atomic_uint_least64_t durable_sequence; /* set by the log writer, read by the loop */
+    atomic_uint_least64_t sync_us;          /* the same: see replica_condition */
     atomic_bool log_full;
     atomic_bool leads; /* as `role` has it: for the log writer */
     struct replica_follower followers[RAFT_SERVERS_MAX];
@@ -326,6 +359,7 @@ struct replica {
     uint64_t log_unread_log_ms; /* no entry that cannot be read is logged before */
     uint64_t sessions_held_ms;  /* since when no session is ended; 0: they are */
     struct replica_space space;
+    struct replica_journal journal;
     struct replica_standing standings[PEERS_MAX];
     size_t standing_count;
     struct message_standing standing_announced; /* to the others */
@@ -425,6 +459,9 @@ void replica_step(struct replica *replica, const struct raft_event *event, int *
 uint64_t replica_now_ms(const struct replica *replica);
 /* The time as it is, for what must not be judged by a cached one: a lease, a vote, a pause. */
 uint64_t replica_clock_ms(struct replica *replica);
+/* Returns `out`, or a constant text. */
+const char *replica_server_name(const struct replica *replica, raft_id id, char *out,
+                                size_t out_bytes);
 _Noreturn void replica_fatal(const char *format, ...) __attribute__((format(printf, 1, 2)));
 
 /* The log writer's callbacks. */
@@ -467,6 +504,9 @@ bool replica_standing_is_recent(const struct replica *replica,
  * only gives that up for now. */
 void replica_choose(struct replica *replica, raft_id id);
 void replica_on_standing(struct replica *replica, raft_id from, struct slice payload);
+void replica_on_vitals(struct replica *replica, raft_id from, struct slice payload);
+/* The server may come back with another version. False: it had told no vitals. */
+bool replica_vitals_forget(struct replica *replica, raft_id id);
 /* To one server, which has just connected. */
 void replica_standing_announce_to(struct replica *replica, raft_id id);
 void replica_standing_turn(struct replica *replica, uint64_t now_ms);
@@ -476,6 +516,21 @@ void replica_on_accused(struct replica *replica, raft_id from, struct slice payl
 void replica_accused_announce_to(struct replica *replica, raft_id id);
 void replica_accused_turn(struct replica *replica, uint64_t now_ms);
 void replica_accused_deinit(struct replica *replica);
+
+/* replica_journal.c */
+bool replica_journal_is_on(struct replica *replica);
+/* Appends the sender of a renewal, which may be NULL, if the journal is on. */
+void replica_journal_renewal(struct replica *replica, const struct journal_entry *sender,
+                             struct buffer *out);
+/* A time of replica_now_ms, by the wall clock. */
+uint64_t replica_wall_ms(const struct replica *replica, uint64_t at_ms);
+/* Before replica->leader becomes another one, or 0. */
+void replica_journal_leader(struct replica *replica, raft_id leader);
+void replica_journal_peer_lost(struct replica *replica, raft_id id);
+void replica_journal_servers_changed(struct replica *replica);
+/* Proposes the next note. */
+void replica_journal_turn(struct replica *replica);
+void replica_journal_sweep(struct replica *replica, uint64_t now_ms);
 
 /* replica_disk.c */
 void replica_disk_turn(struct replica *replica, uint64_t now_ms);

@@ -235,6 +235,7 @@ static int replica_metrics_command(struct slice command)
     case COMMAND_CLUSTER_ID:
     case COMMAND_ACL:
     case COMMAND_MEMBER:
+    case COMMAND_ATTESTED:
         break;
     }
     return -1;
@@ -244,7 +245,8 @@ void replica_metrics_applied(struct replica *replica, struct slice command, uint
 {
     const uint64_t now_ns = uv_hrtime();
 
-    metrics_time_ns(replica->options.metrics, replica_metrics_command(command), now_ns - *since_ns);
+    metrics_time_ns(replica->options.metrics, replica_metrics_command(command_unwrap(command)),
+                    now_ns - *since_ns);
     *since_ns = now_ns;
 }
 
@@ -258,7 +260,8 @@ void replica_metrics_write(struct replica *replica, const struct replica_proposa
     if (replica->role == RAFT_LEADER) {
         metrics_time_ns(metrics, METRIC_RAFT_COMMIT_TIME, ns);
     }
-    switch (command_type_of(slice_from(proposal->command, proposal->command_size))) {
+    switch (
+        command_type_of(command_unwrap(slice_from(proposal->command, proposal->command_size)))) {
     case COMMAND_KV:
         metric = METRIC_KVS_APPLY;
         break;

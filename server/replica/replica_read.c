@@ -314,6 +314,7 @@ void replica_read_sweep(struct replica *replica, uint64_t now_ms)
                 TAILQ_REMOVE(&replica->reads, read, entry);
                 read_finish(replica, read,
                             replica->apply_failed ? REPLICA_EFULLHERE : REPLICA_ENOLEADER);
+                replica->journal.refused++;
                 failed = true;
                 break;
             }

@@ -128,6 +128,20 @@ static bool session_hold(struct replica *replica, uint64_t now_ms)
     return false;
 }
 
+/* Borrows from `last`, which is NULL if no renewal has reached this leader. */
+static struct journal_entry session_evidence(const struct replica *replica,
+                                             const struct session_renewal *last)
+{
+    struct journal_entry evidence = {0};
+
+    if (last != NULL) {
+        (void)journal_decode(slice_from(last->sender, last->size), &evidence); /* Or none. */
+        evidence.since_ms = replica_wall_ms(replica, last->at_ms);
+    }
+    evidence.cause = JOURNAL_TTL_EXPIRED;
+    return evidence;
+}
+
 /* `now_ms` is the turn's: if the process is stopped amid the turn, the next one sees the pause. */
 void replica_session_expire(struct replica *replica, uint64_t now_ms)
 {
@@ -140,12 +154,13 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
     if (session_hold(replica, now_ms)) {
         return;
     }
-    for (int i = 0; i < REPLICA_EXPIRIES_MAX; i++) {
+    for (int i = 0; i < REPLICA_EXPIRIES_MAX && session_timers_next_ms(replica->timers) <= now_ms;
+         i++) {
+        struct session_renewal *last = session_timers_take_renewal(replica->timers);
+        const struct journal_entry evidence = session_evidence(replica, last);
         struct session_expiry *expiry;
 
-        if (!session_timers_expire(replica->timers, now_ms, &id)) {
-            return;
-        }
+        (void)session_timers_expire(replica->timers, now_ms, &id); /* It is due. */
         expiry = malloc(sizeof(*expiry));
         if (expiry == NULL) {
             replica_fatal("out of memory");
@@ -158,7 +173,9 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
         if (replica->command.failed) {
             replica_fatal("out of memory");
         }
-        replica_propose(replica, buffer_slice(&replica->command), session_on_expiry_done, expiry);
+        replica_attest(replica, buffer_slice(&replica->command), &evidence, session_on_expiry_done,
+                       expiry);
+        free(last);
     }
 }
 
@@ -244,7 +261,8 @@ enum { SESSION_EENDING = -301 };
 /* Restarts the session's timer if it lives; the state must be up to date. An error does not say
  * whether it lives: the client must not be told that it has ended, or it would give up a live
  * session. */
-static int session_touch(struct replica *replica, const struct uuid *id, bool *found)
+static int session_touch(struct replica *replica, const struct uuid *id, struct slice sender,
+                         bool *found)
 {
     struct session session;
     struct store_txn txn;
@@ -261,6 +279,8 @@ static int session_touch(struct replica *replica, const struct uuid *id, bool *f
         } else if (session_timers_reset(replica->timers, id, session.ttl_ms,
                                         replica_now_ms(replica)) != STORE_OK) {
             replica_fatal("out of memory");
+        } else {
+            session_timers_renewed(replica->timers, id, replica_now_ms(replica), sender);
         }
     }
     store_read_end(&txn);
@@ -293,7 +313,8 @@ static void session_on_remote_read(void *context, enum replica_error error,
     (void)freshness;
     TAILQ_REMOVE(&replica->remote_renewals, remote, entry);
     if (error != REPLICA_OK || replica->role != RAFT_LEADER ||
-        session_touch(replica, &remote->id, &found) != STORE_OK) {
+        session_touch(replica, &remote->id, slice_from(remote->sender, remote->sender_size),
+                      &found) != STORE_OK) {
         session_answer_remote(replica, remote, MESSAGE_NOT_LEADER, false); /* It asks again. */
     } else {
         session_answer_remote(replica, remote, MESSAGE_OK, found);
@@ -303,18 +324,22 @@ static void session_on_remote_read(void *context, enum replica_error error,
 
 void replica_on_renew(struct replica *replica, raft_id from, struct slice payload)
 {
-    struct replica_remote_renewal *remote = calloc(1, sizeof(*remote));
+    struct slice sender;
+    struct uuid id;
+    uint64_t request;
+
+    if (!message_get_renew(payload, &request, &id, &sender)) {
+        log_write(LOG_WARN, SESSION_LOG, "dropped a malformed renewal");
+        return;
+    }
+    struct replica_remote_renewal *remote = malloc(sizeof(*remote) + sender.size);
 
     if (remote == NULL) {
         return; /* The asker asks again. */
     }
-    remote->replica = replica;
-    remote->from = from;
-    if (!message_get_renew(payload, &remote->request, &remote->id)) {
-        log_write(LOG_WARN, SESSION_LOG, "dropped a malformed renewal");
-        free(remote);
-        return;
-    }
+    *remote = (struct replica_remote_renewal){
+        .replica = replica, .from = from, .request = request, .id = id, .sender_size = sender.size};
+    memcpy(remote->sender, sender.data, sender.size);
     if (replica->role != RAFT_LEADER) {
         session_answer_remote(replica, remote, MESSAGE_NOT_LEADER, false);
         free(remote);
@@ -333,12 +358,16 @@ bool replica_session_pending(const struct replica *replica)
     return !TAILQ_EMPTY(&replica->renewals);
 }
 
-void replica_session_renew(struct replica *replica, const struct uuid *id, replica_renew_done done,
+void replica_session_renew(struct replica *replica, const struct uuid *id,
+                           const struct journal_entry *sender, replica_renew_done done,
                            void *context)
 {
     struct replica_renewal *renewal = calloc(1, sizeof(*renewal));
 
-    if (renewal == NULL) {
+    if (renewal != NULL) {
+        replica_journal_renewal(replica, sender, &renewal->sender);
+    }
+    if (renewal == NULL || renewal->sender.failed) {
         replica_fatal("out of memory");
     }
     renewal->id = *id;
@@ -358,6 +387,7 @@ static void session_finish(struct replica *replica, struct replica_renewal *rene
     metrics_time_ns(replica->options.metrics, METRIC_SESSION_RENEW,
                     uv_hrtime() - renewal->start_ns);
     renewal->done(renewal->context, error, renewal->found);
+    buffer_deinit(&renewal->sender);
     free(renewal);
 }
 
@@ -415,7 +445,8 @@ static void session_on_local_read(void *context, enum replica_error error,
             continue;
         }
         if (error != REPLICA_OK || replica->role != RAFT_LEADER ||
-            session_touch(replica, &renewal->id, &renewal->found) != STORE_OK) {
+            session_touch(replica, &renewal->id, buffer_slice(&renewal->sender), &renewal->found) !=
+                STORE_OK) {
             renewal->state = READ_QUEUED; /* The sweep's turn asks again. */
         } else {
             renewal->index = replica->applied_index;
@@ -450,7 +481,8 @@ static void session_ask_leader(struct replica *replica, struct replica_renewal *
     }
     renewal->request = ++replica->last_request;
     buffer_clear(&replica->scratch);
-    message_put_renew(&replica->scratch, renewal->request, &renewal->id);
+    message_put_renew(&replica->scratch, renewal->request, &renewal->id,
+                      buffer_slice(&renewal->sender));
     if (peers_send(replica->peers, replica->leader, MESSAGE_RENEW,
                    buffer_slice(&replica->scratch))) {
         renewal->state = READ_SENT;
@@ -515,6 +547,7 @@ void replica_session_sweep(struct replica *replica, uint64_t now_ms)
          renewal = next) {
         next = TAILQ_NEXT(renewal, entry);
         if (now_ms - renewal->start_ms >= hold_ms) {
+            replica->journal.refused++;
             session_finish(replica, renewal, REPLICA_ENOLEADER);
         } else if (renewal->state == READ_SENT && replica->role != RAFT_LEADER &&
                    now_ms - renewal->sent_ms >= REPLICA_RESEND_MS) {
@@ -534,6 +567,7 @@ void replica_session_stop(struct replica *replica)
         renewal = TAILQ_FIRST(&replica->renewals);
         TAILQ_REMOVE(&replica->renewals, renewal, entry);
         renewal->done(renewal->context, REPLICA_ESTOPPED, false);
+        buffer_deinit(&renewal->sender);
         free(renewal);
     }
     while (!TAILQ_EMPTY(&replica->remote_renewals)) {

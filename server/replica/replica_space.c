@@ -48,6 +48,7 @@ void replica_space_check(struct replica *replica, size_t bytes)
         store_allocate_ahead(replica->store);
     }
     store_usage(replica->store, &usage);
+    space->usage = usage;
     full = usage.used_bytes + REPLICA_STATE_RESERVE_BYTES > usage.limit_bytes ||
            usage.disk_free_bytes < REPLICA_DISK_RESERVE_BYTES;
     space->low = usage.used_bytes + 2 * REPLICA_STATE_RESERVE_BYTES > usage.limit_bytes ||

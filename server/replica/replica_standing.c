@@ -8,6 +8,7 @@
  * has heard within REPLICA_STANDING_MS. */
 
 #include "server/base/log.h"
+#include "server/base/version.h"
 #include "server/replica/replica_internal.h"
 
 static_assert(2 * REPLICA_STANDING_MS <= REPLICA_CHOICE_MS,
@@ -15,19 +16,40 @@ static_assert(2 * REPLICA_STANDING_MS <= REPLICA_CHOICE_MS,
 
 /* --- this server --- */
 
-/* To one server, or to all that are connected (0). */
-static void standing_send(struct replica *replica, raft_id to, const struct message_standing *said)
+static struct replica_condition standing_condition(const struct replica *replica)
 {
-    buffer_clear(&replica->scratch);
-    message_put_standing(&replica->scratch, said);
+    return (struct replica_condition){.version = PROCONSUL_VERSION,
+                                      .applied_index = replica->applied_index,
+                                      .sync_us = atomic_load(&replica->sync_us),
+                                      .state_bytes = replica->space.usage.used_bytes,
+                                      .disk_free_bytes = replica->space.usage.disk_free_bytes,
+                                      .short_of_space = replica->space.low,
+                                      .disk_stalled = replica->disk.stalled};
+}
+
+static void standing_send_scratch(struct replica *replica, raft_id to, uint8_t type)
+{
     if (replica->scratch.failed) {
         return; /* No memory: it is said again. */
     }
     if (to == 0) {
-        peers_send_all(replica->peers, MESSAGE_STANDING, buffer_slice(&replica->scratch));
+        peers_send_all(replica->peers, type, buffer_slice(&replica->scratch));
     } else {
-        (void)peers_send(replica->peers, to, MESSAGE_STANDING, buffer_slice(&replica->scratch));
+        (void)peers_send(replica->peers, to, type, buffer_slice(&replica->scratch));
     }
+}
+
+/* To one server, or to all that are connected (0). */
+static void standing_send(struct replica *replica, raft_id to, const struct message_standing *said)
+{
+    const struct replica_condition condition = standing_condition(replica);
+
+    buffer_clear(&replica->scratch);
+    message_put_standing(&replica->scratch, said);
+    standing_send_scratch(replica, to, MESSAGE_STANDING);
+    buffer_clear(&replica->scratch);
+    message_put_vitals(&replica->scratch, &condition);
+    standing_send_scratch(replica, to, MESSAGE_VITALS);
 }
 
 static struct message_standing standing_now(const struct replica *replica)
@@ -135,4 +157,49 @@ void replica_on_standing(struct replica *replica, raft_id from, struct slice pay
     if (chose) {
         replica_bootstrap_consider(replica);
     }
+}
+
+void replica_on_vitals(struct replica *replica, raft_id from, struct slice payload)
+{
+    if (replica_standing_of(replica, from) != NULL) {
+        struct replica_standing *standing = standing_slot(replica, from);
+
+        standing->has_vitals = message_get_vitals(payload, &standing->condition);
+    }
+}
+
+bool replica_vitals_forget(struct replica *replica, raft_id id)
+{
+    const struct replica_standing *standing = replica_standing_of(replica, id);
+    const bool had = standing != NULL && standing->has_vitals;
+
+    if (had) {
+        standing_slot(replica, id)->has_vitals = false;
+    }
+    return had;
+}
+
+size_t replica_vitals(const struct replica *replica, struct replica_vitals *out, size_t out_max)
+{
+    struct replica_peer peers[RAFT_SERVERS_MAX];
+    const size_t count =
+        replica_peers(replica, peers, out_max < RAFT_SERVERS_MAX ? out_max : RAFT_SERVERS_MAX);
+
+    for (size_t i = 0; i < count; i++) {
+        struct uuid id;
+
+        (void)uuid_parse(slice_from_text(peers[i].id), &id); /* It was made from one. */
+        const struct replica_standing *standing = replica_standing_of(replica, peers_id(&id));
+
+        out[i] = (struct replica_vitals){.peer = peers[i]};
+        if (peers_id(&id) == replica->id) {
+            out[i].heard = true;
+            out[i].condition = standing_condition(replica);
+        } else if (standing != NULL) {
+            out[i].heard = peers[i].connected &&
+                           replica_now_ms(replica) - standing->heard_ms < REPLICA_OUTAGE_MS;
+            out[i].condition = standing->condition;
+        }
+    }
+    return count;
 }

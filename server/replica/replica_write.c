@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "server/base/log.h"
+#include "server/base/wall.h"
 #include "server/replica/replica_internal.h"
 
 static size_t write_bucket(raft_index index)
@@ -187,7 +188,9 @@ static void write_batch_add(struct replica *replica, size_t *count, char *comman
     const bool stamped = command_stamp(command, size, replica_now_ms(replica));
 
     assert(stamped); /* It was checked to be a command. */
-    (void)stamped;
+    if (command_type_of(slice_from(command, size)) == COMMAND_ATTESTED) {
+        command_stamp_wall(command, wall_now_ms());
+    }
     replica->batch[(*count)++] =
         (struct raft_entry){.type = RAFT_ENTRY_COMMAND, .data = command, .size = size};
 }
@@ -636,6 +639,7 @@ void replica_write_sweep(struct replica *replica, uint64_t now_ms)
         next = TAILQ_NEXT(proposal, entry);
         if (now_ms - proposal->start_ms >= hold_ms) {
             write_unqueue(replica, proposal);
+            replica->journal.refused++;
             write_fail(proposal, replica->role == RAFT_LEADER ? REPLICA_EBUSY : REPLICA_ENOLEADER);
         }
     }

@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "server/state/catalog_internal.h"
+#include "server/state/journal.h"
 
 #define STATUS_DEFAULT SLICE_LITERAL("critical")
 
@@ -462,6 +463,7 @@ static int write_service(struct catalog_change *change, const struct registratio
             return 0;
         }
     }
+    journal_see_service(change->txn, JOURNAL_SERVICE_REGISTERED, &service);
     catalog_name_copy(&old_name, old.name);
     service.node = plan->registration->node.name;
     service.modify_index = change->index;
@@ -550,6 +552,9 @@ int catalog_write_check(struct catalog_change *change, struct catalog_check *che
     if (!same) {
         struct catalog_check written;
 
+        if (!slice_equal(old.status, check->status)) {
+            journal_see_check(change->txn, check);
+        }
         /* What it was may have concerned another service, or the node as a whole. */
         rc = exists ? catalog_change_touch_check(change, check->node, &old) : 0;
         if (rc == 0) {

@@ -6,6 +6,7 @@
 
 #include "server/state/catalog_internal.h"
 #include "server/state/coordinate.h"
+#include "server/state/journal.h"
 
 /* Longest cause of a session's end: texts around one id. */
 enum { CAUSE_BYTES_MAX = CATALOG_NAME_BYTES_MAX + 64 };
@@ -349,6 +350,7 @@ int catalog_remove_service(struct catalog_change *change, struct slice node,
         return rc == STORE_ENOTFOUND ? 0 : rc;
     }
     catalog_name_copy(&name, service.name);
+    journal_see_service(change->txn, JOURNAL_SERVICE_REMOVED, &service);
     rc = remove_service_checks(change, node, service_id);
     if (rc != 0) {
         return rc;

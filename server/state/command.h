@@ -16,6 +16,7 @@
 #include "server/state/acl.h"
 #include "server/state/autopilot.h"
 #include "server/state/catalog.h"
+#include "server/state/journal.h"
 #include "server/state/restore.h"
 #include "server/state/txn.h"
 #include "session/session.h"
@@ -49,6 +50,7 @@ enum command_type {
     COMMAND_CLUSTER_ID = 13,  /* the cluster's id, if it has none (state/cluster_id.h) */
     COMMAND_MEMBER = 14,      /* what the leader says of a member (catalog_member_set) */
     COMMAND_ACL = 15,         /* a token, a policy or a role (state/acl.h) */
+    COMMAND_ATTESTED = 16,    /* evidence for the journal, and one of the others or nothing */
 };
 
 enum command_kv_verb {
@@ -100,6 +102,22 @@ void command_encode_restore(struct buffer *out, enum command_restore_step step,
                             const struct restore_sum *sum);
 /* `batch`: as coordinates_valid takes it. */
 void command_encode_coordinates(struct buffer *out, struct slice batch);
+
+/* Wraps a command, so that what it does is written into the journal. Evidence with a kind is an
+ * entry by itself, and `command` may be empty then. */
+void command_encode_attested(struct buffer *out, const struct journal_entry *evidence,
+                             struct slice command);
+/* What a COMMAND_ATTESTED wraps; any other bytes as they are. */
+struct slice command_unwrap(struct slice command);
+/* What a command may mean to the journal. */
+enum command_news {
+    COMMAND_NO_NEWS, /* nothing: it needs no evidence */
+    COMMAND_ROUTINE, /* a step in the ordinary life of a lock */
+    COMMAND_NOTABLE,
+};
+enum command_news command_news(struct slice command);
+/* Writes the leader's wall clock into a valid COMMAND_ATTESTED. */
+void command_stamp_wall(void *command, uint64_t wall_ms);
 
 /* Writes the leader's clock into an encoded command. False if the bytes are too short to be one. */
 bool command_stamp(void *command, size_t size, uint64_t now_ms);

@@ -7,6 +7,7 @@
 #include "server/state/acl.h"
 #include "server/state/catalog_internal.h"
 #include "server/state/coordinate.h"
+#include "server/state/journal.h"
 
 enum {
     RESTORE_BATCH_BYTES = 1024 * 1024, /* read, then written: no scan may run while its table is */
@@ -16,8 +17,8 @@ enum {
 
 /* In the order in which they are sent, checked and replaced: what others point to comes first. */
 static const enum store_table restore_tables[] = {
-    STORE_LOCK_DELAY, STORE_SESSION, STORE_KV,         STORE_NODE,
-    STORE_SERVICE,    STORE_CHECK,   STORE_COORDINATE, STORE_ACL,
+    STORE_LOCK_DELAY, STORE_SESSION,    STORE_KV,  STORE_NODE,    STORE_SERVICE,
+    STORE_CHECK,      STORE_COORDINATE, STORE_ACL, STORE_JOURNAL,
 };
 enum { RESTORE_TABLE_COUNT = sizeof(restore_tables) / sizeof(restore_tables[0]) };
 
@@ -123,6 +124,8 @@ bool restore_record_valid(enum store_table table, struct slice key, struct slice
         return coordinate_record_valid(key, value);
     case STORE_ACL:
         return acl_entry_valid(key, value);
+    case STORE_JOURNAL:
+        return journal_record_valid(key, value);
     default:
         return false;
     }
@@ -740,7 +743,9 @@ static int table_put(struct store_txn *txn, enum store_table table, uint64_t ind
         struct slice previous;
 
         rc = store_get(txn, table, key, &previous);
-        if (rc == STORE_ENOTFOUND || (rc == STORE_OK && !slice_equal(previous, value))) {
+        if (table == STORE_JOURNAL) {
+            rc = journal_merge(txn, index, key, value);
+        } else if (rc == STORE_ENOTFOUND || (rc == STORE_OK && !slice_equal(previous, value))) {
             rc = !(adopts ? record_adopt(txn, table, value, &adapted)
                           : record_adapt(table, key, value, index, &adapted))
                      ? STORE_ENOMEM
@@ -840,7 +845,8 @@ static int state_replace(struct store_txn *txn, uint64_t index, struct session_s
         rc = store_table_clear(txn, derived[i]);
     }
     for (size_t i = 0; rc == STORE_OK && i < RESTORE_TABLE_COUNT; i++) {
-        rc = table_prune(txn, restore_tables[i], index);
+        rc = restore_tables[i] == STORE_JOURNAL ? STORE_OK
+                                                : table_prune(txn, restore_tables[i], index);
         if (rc == STORE_OK) {
             rc = table_put(txn, restore_tables[i], index, adopts);
         }

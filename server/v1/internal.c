@@ -5,6 +5,7 @@
  * A token that nobody knows sees nothing: after a refusal the agent's DNS would go on naming the
  * last primary that it has heard of. */
 
+#include "server/base/wall.h"
 #include "server/json/catalog_json.h"
 #include "server/state/catalog.h"
 #include "server/state/command.h"
@@ -429,8 +430,33 @@ static void internal_catalog(struct http_request *request)
         return;
     }
     if (http_write_vet(request, request->body)) {
+        const struct journal_entry evidence = http_evidence(request);
+
         http_request_hold(request);
-        replica_propose(v1_of(request)->replica, request->body, internal_on_proposed, request);
+        replica_attest(v1_of(request)->replica, request->body, &evidence, internal_on_proposed,
+                       request);
+    }
+}
+
+/* --- what only a client agent can tell the journal: that it stops, or that it was paused for
+ * ?paused milliseconds, which ended ?ago milliseconds ago --- */
+
+static void internal_note(struct http_request *request)
+{
+    struct journal_entry note = {.kind = JOURNAL_AGENT_STOPPED,
+                                 .text[JOURNAL_NODE] = v1_node_of(request)};
+    uint64_t paused_ms, ago_ms;
+    struct errmsg err;
+
+    if (http_parse_u64(http_param_value(request, "paused"), &paused_ms, &err) &&
+        http_parse_u64(http_param_value(request, "ago"), &ago_ms, &err)) {
+        note.kind = JOURNAL_NODE_PAUSED;
+        note.time_ms = wall_now_ms() - (uint32_t)ago_ms;
+        note.since_ms = note.time_ms - (uint32_t)paused_ms;
+    }
+    if (http_may(request, RESOURCE_NODE, note.text[JOURNAL_NODE], ACCESS_WRITE)) {
+        replica_note(v1_of(request)->replica, &note);
+        http_reply_empty(request, 200);
     }
 }
 
@@ -458,6 +484,8 @@ const struct http_route v1_routes_internal[] = {
      .handler = internal_addresses, .agents_only = true},
     {"/v1/internal/catalog", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
      .handler = internal_catalog, .agents_only = true},
+    {"/v1/internal/note", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+     .handler = internal_note, .agents_only = true},
     {"/v1/internal/rights", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_ACL, HTTP_JUDGE_NAMES,
      .handler = internal_rights, .agents_only = true},
     {"/v1/internal/dump/nodes/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,

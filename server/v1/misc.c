@@ -62,7 +62,7 @@ static const struct {
     {"/v1/exported-services", "Connect (exported services)"},
     {"/v1/imported-services", "Connect (imported services)"},
     {"/v1/peering", "Cluster peering"},
-    {"/v1/internal/ui/", "The user interface"},
+    {"/v1/internal/ui/", "The user interface of Consul"},
     {"/v1/internal/", "This internal endpoint"},
     {"/v1/operator/area", "WAN federation (network areas)"},
     {"/v1/operator/license", "Consul Enterprise's licence"},

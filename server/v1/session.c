@@ -439,8 +439,11 @@ static void session_renew(struct http_request *request)
         session_not_found(request);
         return;
     }
+    const struct journal_entry sender = http_evidence(request);
+
     http_request_hold(request);
-    replica_session_renew(v1_of(request)->replica, &request->id, session_on_renewed, request);
+    replica_session_renew(v1_of(request)->replica, &request->id, &sender, session_on_renewed,
+                          request);
 }
 
 /* --- reading --- */

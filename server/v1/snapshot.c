@@ -333,8 +333,14 @@ static void restore_propose(struct snapshot_request *snapshot, enum command_rest
         snapshot_reply_error(snapshot, "out of memory");
         return;
     }
-    replica_propose(snapshot->v1->replica, buffer_slice(&snapshot->command), restore_on_proposed,
-                    snapshot);
+    struct journal_entry evidence = {0};
+
+    if (step == COMMAND_RESTORE_FINISH) {
+        evidence = snapshot->request->cancelled ? evidence : http_evidence(snapshot->request);
+        evidence.kind = JOURNAL_STATE_RESTORED;
+    }
+    replica_attest(snapshot->v1->replica, buffer_slice(&snapshot->command), &evidence,
+                   restore_on_proposed, snapshot);
 }
 
 /* Whether the store has room for the present state and, for a moment, the new one twice. */

@@ -43,6 +43,8 @@ struct v1 {
     struct metrics *metrics;
     LIST_HEAD(, metrics_stream) metrics_streams;   /* clients that follow them: metrics_stream.c */
     LIST_HEAD(, keyring_request) keyring_requests; /* that wait for members: keyring.c */
+    struct http_route ui[2];                       /* v1_routes_with_ui */
+    const struct http_route *tables[24];
 
     void *host;                                    /* the argument of these: */
     int (*reload)(void *host, struct errmsg *err); /* reads the configuration, as SIGHUP does */
@@ -81,6 +83,7 @@ extern const struct http_route v1_routes_event[];
 extern const struct http_route v1_routes_event_list[];
 extern const struct http_route v1_routes_health[];
 extern const struct http_route v1_routes_internal[]; /* for client agents alone */
+extern const struct http_route v1_routes_journal[];
 extern const struct http_route v1_routes_kv[];
 extern const struct http_route v1_routes_misc[]; /* fixed answers: debug, ... */
 extern const struct http_route v1_routes_operator[];
@@ -88,6 +91,9 @@ extern const struct http_route v1_routes_session[];
 extern const struct http_route v1_routes_snapshot[];
 extern const struct http_route v1_routes_status[];
 extern const struct http_route v1_routes_txn[];
+/* The tables, and the page where the configuration wants it. Valid as long as `v1`. */
+const struct http_route *const *v1_routes_with_ui(struct v1 *v1,
+                                                  const struct http_route *const *tables);
 
 /* The user events that this server knows. Their filters are matched with its node's name and the
  * agent's services: `v1` must outlive them. NULL without memory. */

@@ -81,9 +81,9 @@ def one():
 
 OPEN = r"/v1/(status/.*|(catalog|coordinate)/datacenters|acl/replication)"
 # They answer with what the caller may see.
-FILTERED = (r"GET /v1/(catalog/(?!gateway).*|health/.*|session/.*|coordinate/nodes|event/list|agent/(members|services|checks)|query)"
+FILTERED = (r"GET /v1/(catalog/(?!gateway).*|health/.*|session/.*|coordinate/nodes|event/list|operator/journal|internal/ui/locks|agent/(members|services|checks)|query)"
             r"|\w+ /v1/query/|POST /v1/internal/acl/authorize")
-FOR_AGENTS = r"/v1/internal/(node/|service/|addresses|catalog|rights|dump/.*|nothing|acl/(policies|roles)/)"  # test_tls.py and test_rpc.py ask them on the server port.
+FOR_AGENTS = r"/v1/internal/(node/|service/|addresses|catalog|note|rights|dump/.*|nothing|acl/(policies|roles)/)"  # test_tls.py and test_rpc.py ask them on the server port.
 BODIES = {"/v1/catalog/register": {"Node": "new", "Address": "10.0.0.1"}, "/v1/catalog/deregister": {"Node": "hidden"},
           "/v1/agent/service/register": {"Name": "new"}, "/v1/agent/check/register": {"Name": "new", "TTL": "1h"},
           "/v1/agent/check/update/": {"Status": "passing"}, "/v1/coordinate/update": {"Node": "hidden", "Coord": {"Vec": [0] * 8}},

@@ -54,7 +54,8 @@ static void check_rpc(struct slice payload)
         assert(status <= MESSAGE_FAILED);
     }
     (void)message_get_read(payload, &request, &quorum);
-    (void)message_get_renew(payload, &request, &session);
+    (void)message_get_renew(payload, &request, &session, &(struct slice){0});
+    (void)message_get_vitals(payload, &(struct replica_condition){0});
     (void)message_get_standing(payload, &standing);
     (void)message_accused_valid(payload);
 }

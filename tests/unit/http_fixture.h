@@ -261,12 +261,33 @@ void replica_propose(struct replica *replica, struct slice command, replica_prop
     fake_queue(replica, proposal);
 }
 
-void replica_session_renew(struct replica *replica, const struct uuid *id, replica_renew_done done,
+void replica_attest(struct replica *replica, struct slice command,
+                    const struct journal_entry *evidence, replica_propose_done done, void *context)
+{
+    (void)evidence;
+    replica_propose(replica, command, done, context);
+}
+
+void replica_note(struct replica *replica, const struct journal_entry *note)
+{
+    (void)replica;
+    (void)note;
+}
+
+size_t replica_vitals(const struct replica *replica, struct replica_vitals *out, size_t out_max)
+{
+    *out = (struct replica_vitals){0};
+    return replica_peers(replica, &out->peer, out_max > 0);
+}
+
+void replica_session_renew(struct replica *replica, const struct uuid *id,
+                           const struct journal_entry *sender, replica_renew_done done,
                            void *context)
 {
     struct fake_proposal *proposal = calloc(1, sizeof(*proposal));
 
     assert(proposal != NULL);
+    (void)sender;
     proposal->renew = *id;
     proposal->renew_done = done;
     proposal->context = context;

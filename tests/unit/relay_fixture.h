@@ -71,6 +71,7 @@ HELPER int relay_setup(void **state)
     relay->servers[0].http = fixture->server.http;
     fixture->server.http = NULL;
     const struct http_options options = {
+        .node_name = "agent",
         .loop = &fixture->loop,
         .port = -1,
         .routes = fake_routes,
@@ -96,7 +97,8 @@ HELPER int relay_setup(void **state)
                                               .hold_ms = RELAY_HOLD_MS};
 
     assert_int_equal(upstream_new(&upstream, &relay->upstream, &err), 0);
-    const struct http_options agent = {.loop = &fixture->loop,
+    const struct http_options agent = {.node_name = "agent",
+                                       .loop = &fixture->loop,
                                        .addresses = "127.0.0.1",
                                        .routes = relay_routes,
                                        .datacenter = "dc1",

@@ -74,11 +74,13 @@ void replica_accuse(struct replica *replica, struct slice ids)
     buffer_append_slice(&accused, ids);
 }
 
-size_t replica_accusers(const struct replica *replica, const struct uuid *member, size_t *voters)
+size_t replica_accusers(const struct replica *replica, const struct uuid *member, size_t *voters,
+                        struct buffer *names)
 {
     size_t count = uuid_equal(&accused_by_others, member) ? 2 : 0;
 
     (void)replica;
+    (void)names;
     *voters = 3;
     for (size_t at = 0; at < accused.size; at += UUID_BYTES) {
         count += memcmp(accused.data + at, member->bytes, UUID_BYTES) == 0;

@@ -216,7 +216,7 @@ static bool renew(struct cluster *cluster, const struct uuid *id)
     struct renewal renewal = {.cluster = cluster};
 
     cluster->open++;
-    replica_session_renew(cluster->servers[0].replica, id, on_renewed, &renewal);
+    replica_session_renew(cluster->servers[0].replica, id, NULL, on_renewed, &renewal);
     cluster_wait(cluster, all_is_answered);
     return renewal.found;
 }
@@ -298,7 +298,7 @@ static void a_session_that_is_about_to_end_is_not_renewed(void **state)
     id = create_session(cluster);
     session_timers_remove(replica->timers, &id); /* As it is taken out when it is due. */
     cluster->open++;
-    replica_session_renew(replica, &id, on_renewed, &renewal);
+    replica_session_renew(replica, &id, NULL, on_renewed, &renewal);
     cluster_run(cluster, 500);
     assert_int_equal(cluster->open, 1);
 

@@ -17,7 +17,7 @@ static size_t accusers(struct cluster *cluster, int which, int member)
 {
     size_t voters;
 
-    return replica_accusers(cluster->servers[which].replica, &members[member], &voters);
+    return replica_accusers(cluster->servers[which].replica, &members[member], &voters, NULL);
 }
 
 static void accuse(struct cluster *cluster, int which, int first, int count)
@@ -59,7 +59,7 @@ static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
     accuse(cluster, 0, 0, 3);
     accuse(cluster, 1, 0, 1);
     cluster_wait(cluster, all_hear_two_against_the_first);
-    (void)replica_accusers(cluster->servers[2].replica, &members[0], &voters);
+    (void)replica_accusers(cluster->servers[2].replica, &members[0], &voters, NULL);
     assert_int_equal(voters, 3);
     assert_int_equal(accusers(cluster, 2, 1), 1);
     assert_int_equal(accusers(cluster, 2, 2), 1);

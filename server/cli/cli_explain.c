@@ -1,0 +1,176 @@
+/* explain: prints what a server concludes from the journal (server/explain/explain.h). */
+
+#include <stdio.h>
+#include <string.h>
+#include <time.h>
+
+#include "server/base/json.h"
+#include "server/base/wall.h"
+#include "server/cli/cli.h"
+#include "server/cli/cli_client.h"
+
+enum { EXPLAIN_COLUMNS = 100, EXPLAIN_INDENT = 12 };
+
+static struct slice text_of(const json_t *object, const char *name)
+{
+    return json_slice(json_object_get(object, name));
+}
+
+/* In the zone of this machine, as its logs have it. Returns `out`, or "?" if there is no time. */
+static const char *local_time(const json_t *object, const char *name, const char *format,
+                              char out[WALL_TEXT_BYTES])
+{
+    struct tm parts;
+    uint64_t ms;
+
+    if (!wall_parse(text_of(object, name), &ms) ||
+        localtime_r(&(time_t){(time_t)(ms / 1000)}, &parts) == NULL) {
+        return "?";
+    }
+    return strftime(out, WALL_TEXT_BYTES, format, &parts) > 0 ? out : "?";
+}
+
+/* Names and outputs are strangers' bytes: none of them may steer the terminal. */
+static void print_harmless(struct slice text)
+{
+    const unsigned char *bytes = (const unsigned char *)text.data;
+
+    for (size_t i = 0; i < text.size; i++) {
+        const bool c1 = bytes[i] == 0xc2 && i + 1 < text.size && bytes[i + 1] < 0xa0;
+
+        (void)putchar(c1 || bytes[i] < ' ' || bytes[i] == 0x7f ? ' ' : bytes[i]);
+        i += c1;
+    }
+}
+
+/* Prints the label right-aligned to `indent`, and behind it the text, broken at blanks. */
+static void print_paragraph(const char *label, int indent, struct slice text)
+{
+    const size_t width = (size_t)(EXPLAIN_COLUMNS - indent);
+
+    for (; text.size > 0; label = "") {
+        const char *blank = text.size <= width ? NULL : memrchr(text.data, ' ', width);
+        const size_t size = blank == NULL ? text.size : (size_t)(blank - text.data);
+        const size_t taken = size + (blank != NULL);
+
+        (void)printf("%*s", indent, label);
+        print_harmless(slice_from(text.data, size));
+        (void)putchar('\n');
+        text = slice_from(text.data + taken, text.size - taken);
+    }
+}
+
+static void print_span(const json_t *span)
+{
+    const json_t *seconds = json_object_get(span, "Seconds");
+    const bool held = json_object_get(span, "Holder") != NULL;
+    const double length = json_number_value(seconds);
+    char from[WALL_TEXT_BYTES], to[WALL_TEXT_BYTES], lasted[32] = "?";
+
+    if (seconds != NULL) {
+        const bool hours = held && length >= 3600;
+
+        (void)snprintf(lasted, sizeof(lasted), hours ? "%.1f h" : "%.2f s",
+                       hours ? length / 3600 : length);
+    }
+    (void)printf("%-19s  %-19s  %9s  ", local_time(span, "From", "%F %T", from),
+                 json_is_true(json_object_get(span, "Current"))
+                     ? "now"
+                     : local_time(span, "To", "%F %T", to),
+                 lasted);
+    print_harmless(held ? text_of(span, "Holder") : SLICE_LITERAL("NOBODY"));
+    (void)printf("%s", text_of(span, "Node").size > 0 ? " on " : "");
+    print_harmless(text_of(span, "Node"));
+    (void)putchar('\n');
+}
+
+static void print_events(const json_t *events)
+{
+    char day[WALL_TEXT_BYTES] = "", text[WALL_TEXT_BYTES];
+
+    for (size_t i = 0; i < json_array_size(events); i++) {
+        const json_t *event = json_array_get(events, i);
+        const json_t *evidence = json_object_get(event, "Evidence");
+
+        if (strcmp(day, local_time(event, "Time", "%F (%Z)", text)) != 0) {
+            (void)printf("%s\n", local_time(event, "Time", "%F (%Z)", day));
+        }
+        print_paragraph(local_time(event, "Time", "%T  ", text), EXPLAIN_INDENT,
+                        text_of(event, "Summary"));
+        for (size_t k = 0; k < json_array_size(evidence); k++) {
+            print_paragraph("- ", EXPLAIN_INDENT + 2, json_slice(json_array_get(evidence, k)));
+        }
+        print_paragraph("To do: ", EXPLAIN_INDENT + 7, text_of(event, "Advice"));
+    }
+}
+
+/* The newest comes last, where a terminal leaves it in sight. */
+static void print_answer(const json_t *answer, const char *subject, const char *name)
+{
+    const json_t *spans = json_object_get(answer, "Spans");
+    const json_t *events = json_object_get(answer, "Events");
+    char begins[WALL_TEXT_BYTES];
+
+    if (json_is_true(json_object_get(answer, "Truncated"))) {
+        (void)printf("These are the latest events. /v1/operator/journal has the earlier ones.\n");
+    }
+    if (json_object_get(answer, "JournalBegins") == NULL) {
+        (void)printf("The journal is empty: disable_journal is set, or a server runs a version "
+                     "without it.\n");
+    } else if (json_array_size(events) == 0) {
+        (void)printf("The journal, which begins %s, has nothing of the %s %s in that time.\nIs the "
+                     "name right, and may the token read sessions and nodes?\n",
+                     local_time(answer, "JournalBegins", "%F %T", begins), subject, name);
+    }
+    print_events(events);
+    for (size_t i = 0; i < json_array_size(spans); i++) {
+        if (i == 0) {
+            (void)printf("\n%-19s  %-19s  %9s  %s\n", "From", "To", "For", "Holder");
+        }
+        print_span(json_array_get(spans, i));
+    }
+}
+
+int cli_explain(const struct cli_call *call)
+{
+    const char *subject = call->argc == 2 ? call->argv[0] : "key";
+    const char *since = cli_option_text(call, "since");
+    struct buffer path = {0}, escaped = {0};
+    struct errmsg err = {"out of memory"};
+
+    if (call->argc == 0 || (strcmp(subject, "key") != 0 && strcmp(subject, "node") != 0 &&
+                            strcmp(subject, "service") != 0)) {
+        return cli_misuse(call,
+                          "Name a key, or \"node NAME\", or \"service NAME\", behind the options.");
+    }
+    const char *name = call->argv[call->argc - 1] + (call->argv[call->argc - 1][0] == '/');
+
+    cli_put_key(&escaped, name);
+    buffer_append_char(&escaped, 0);
+    /* Stale, since those who ask may have no leader just now. */
+    buffer_printf(&path, "/v1/operator/explain/%s/%s?stale&since=", subject,
+                  escaped.failed ? "" : escaped.data + strlen("/v1/kv/"));
+    cli_put_escaped(&path, since != NULL ? since : "");
+    buffer_append_char(&path, 0);
+    json_t *answer = path.failed ? NULL : cli_fetch(call, path.data, &err);
+
+    buffer_deinit(&path);
+    buffer_deinit(&escaped);
+    if (answer == NULL) {
+        return cli_fail("Error reading the journal: %s", err.text);
+    }
+    if (cli_wants_json(call)) {
+        (void)json_dumpf(answer, stdout, JSON_INDENT(4) | JSON_REAL_PRECISION(12));
+        (void)putchar('\n');
+    } else {
+        print_answer(answer, subject, name);
+    }
+    if (json_is_false(json_object_get(answer, "KnownLeader"))) {
+        (void)fprintf(
+            stderr,
+            "\nThe server that has answered has NO LEADER now. What has happened since is not in "
+            "the journal yet.\nSee `proconsul members`: more than half of the servers must run.\n");
+    }
+    json_decref(answer);
+    return 0;
+}

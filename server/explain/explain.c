@@ -1,0 +1,378 @@
+/* One pass over the journal finds the subject's own entries, and notes as clues all entries about
+ * members, checks and leaders. Each own entry is then matched with the clues around it. */
+
+#include <stdlib.h>
+
+#include "server/base/json.h"
+#include "server/base/wall.h"
+#include "server/explain/explain_internal.h"
+
+enum {
+    CLUES_REACH = 4096, /* looked at on each side of an entry */
+    FLAPPING_MS = 10 * 60 * 1000,
+    RECENT_MS = 2 * 60 * 1000,
+    VERDICT_MS = 30 * 1000, /* The servers may call a node failed only after its session expired. */
+    SLACK_MS = 3000,        /* between what two clocks say of one moment */
+};
+
+struct clue {
+    uint64_t id, time_ms, since_ms;
+    struct slice node, check;
+    enum journal_kind kind;
+    bool critical;
+};
+
+struct event {
+    uint64_t id, time_ms;
+    size_t clues; /* that come before it */
+};
+
+struct inquiry {
+    struct store_txn *txn;
+    const struct explain_question *question;
+    struct buffer clues;                     /* an array of struct clue */
+    struct event events[EXPLAIN_EVENTS_MAX]; /* a ring, until it is sorted */
+    size_t count;                            /* of all that were found */
+    uint64_t begins_ms;                      /* the journal */
+};
+
+static void put_time(struct buffer *out, const char *name, uint64_t ms)
+{
+    char text[WALL_TEXT_BYTES];
+
+    if (ms != 0) {
+        json_member_text(out, name, wall_format(ms, text));
+    }
+}
+
+void explain_put_entry(struct buffer *out, const struct journal_entry *entry)
+{
+    json_open(out, '{');
+    json_member_u64(out, "ID", entry->id);
+    json_member_u64(out, "Index", entry->index);
+    put_time(out, "Time", entry->time_ms);
+    json_member_text(out, "Kind", journal_kind_names[entry->kind]);
+    if (entry->cause != JOURNAL_NO_CAUSE) {
+        json_member_text(out, "Cause", journal_cause_names[entry->cause]);
+    }
+    put_time(out, "Since", entry->since_ms);
+    for (int field = 0; field < JOURNAL_FIELDS; field++) {
+        if (entry->text[field].size > 0) {
+            json_member_string(out, journal_field_names[field], entry->text[field]);
+        }
+    }
+    buffer_append_char(out, '}');
+}
+
+bool explain_is_about(const struct journal_entry *entry, enum journal_field field,
+                      struct slice name)
+{
+    return (field == JOURNAL_KEY ? slice_equal : slice_equal_nocase)(entry->text[field],
+                                                                     journal_cut(name));
+}
+
+/* --- collecting --- */
+
+static bool is_of_member(enum journal_kind kind)
+{
+    return kind >= JOURNAL_MEMBER_ALIVE && kind <= JOURNAL_MEMBER_LEFT;
+}
+
+static bool node_runs(struct store_txn *txn, struct slice node, struct slice name)
+{
+    struct catalog_scan scan;
+    struct catalog_service service;
+    bool runs = false;
+
+    if (node.size > 0 && catalog_services_begin(&scan, txn, node) == STORE_OK) {
+        while (!runs && catalog_services_next(&scan, &service) == STORE_OK) {
+            runs = slice_equal_nocase(service.name, name);
+        }
+        catalog_scan_end(&scan);
+    }
+    return runs;
+}
+
+/* What befalls the cluster, or a service's nodes, counts once the subject is there. */
+static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_entry *entry)
+{
+    const struct explain_question *question = inquiry->question;
+
+    if (explain_is_about(entry, question->subject, question->name)) {
+        return true;
+    }
+    if (entry->kind == JOURNAL_STATE_RESTORED ||
+        (entry->kind == JOURNAL_LEADER_ELECTED && (inquiry->count > 0 || entry->since_ms != 0))) {
+        return true;
+    }
+    return question->subject == JOURNAL_SERVICE
+               ? inquiry->count > 0 && is_of_member(entry->kind) &&
+                     node_runs(inquiry->txn, entry->text[JOURNAL_NODE], question->name)
+               : entry->kind == JOURNAL_SENDER_MUTED;
+}
+
+static int inquiry_collect(struct inquiry *inquiry, uint64_t *index)
+{
+    struct journal_scan scan;
+    struct journal_entry entry;
+    int rc = journal_scan_begin(&scan, inquiry->txn, journal_horizon_ms(inquiry->question->now_ms));
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = journal_scan_next(&scan, &entry)) == STORE_OK) {
+        const bool is_clue = entry.text[JOURNAL_SESSION].size == 0;
+        const bool wanted = inquiry_wants(inquiry, &entry);
+
+        inquiry->begins_ms = inquiry->begins_ms != 0 ? inquiry->begins_ms : entry.time_ms;
+        if (!(is_clue || wanted) || !journal_redact(inquiry->question->caller, &entry)) {
+            continue;
+        }
+        *index = entry.index > *index ? entry.index : *index;
+        if (is_clue) {
+            const struct clue clue = {
+                entry.id,
+                entry.time_ms,
+                entry.since_ms,
+                entry.text[JOURNAL_NODE],
+                entry.text[JOURNAL_CHECK],
+                entry.kind,
+                slice_equal(entry.text[JOURNAL_STATUS], SLICE_LITERAL("critical"))};
+
+            buffer_append(&inquiry->clues, &clue, sizeof(clue));
+        }
+        if (wanted) {
+            inquiry->events[inquiry->count++ % EXPLAIN_EVENTS_MAX] =
+                (struct event){entry.id, entry.time_ms, inquiry->clues.size / sizeof(struct clue)};
+        }
+    }
+    store_scan_end(&scan.scan);
+    return inquiry->clues.failed ? STORE_ENOMEM : rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+/* Zeros for the id 0. */
+static struct journal_entry inquiry_get(const struct inquiry *inquiry, uint64_t id)
+{
+    struct journal_entry entry;
+
+    return id != 0 && journal_get(inquiry->txn, id, &entry) == STORE_OK &&
+                   journal_redact(inquiry->question->caller, &entry)
+               ? entry
+               : (struct journal_entry){0};
+}
+
+/* --- what belongs together --- */
+
+/* The ids of what struct explain_case holds. */
+struct matches {
+    uint64_t member, back, pause, stop, check, election, missed;
+    struct slice check_id;
+    unsigned flaps;
+};
+
+/* For each clue about the entry's node, oldest first. */
+static void match_node(struct matches *found, const struct journal_entry *entry,
+                       const struct clue *clue)
+{
+    const bool before = clue->id <= entry->id;
+    /* What was over before the last renewal did no harm. */
+    const bool over =
+        before && (entry->since_ms != 0 ? clue->time_ms < entry->since_ms
+                                        : clue->time_ms + VERDICT_MS < entry->time_ms);
+
+    if (clue->kind == JOURNAL_NODE_PAUSED && clue->since_ms < entry->time_ms &&
+        clue->time_ms + SLACK_MS > entry->time_ms) {
+        found->pause = clue->id;
+    } else if (clue->kind == JOURNAL_AGENT_STOPPED && before && !over) {
+        found->stop = clue->id;
+    } else if (clue->kind == JOURNAL_MEMBER_ALIVE) {
+        if (over) {
+            found->member = found->back = 0;
+        } else if (found->member != 0 && found->back == 0) {
+            found->back = clue->id;
+        }
+    } else if (is_of_member(clue->kind)) {
+        if (before || (found->member == 0 && found->check == 0 &&
+                       clue->time_ms < entry->time_ms + VERDICT_MS)) {
+            found->member = clue->id;
+            found->back = 0;
+        }
+    } else if (clue->kind == JOURNAL_CHECK_CHANGED && before) {
+        found->flaps += clue->time_ms + FLAPPING_MS > entry->time_ms &&
+                        slice_equal_nocase(clue->check, entry->text[JOURNAL_CHECK]);
+        if (clue->critical && clue->time_ms + RECENT_MS > entry->time_ms &&
+            clue->time_ms > entry->since_ms) {
+            found->check = clue->id;
+            found->check_id = clue->check;
+        } else if (slice_equal_nocase(clue->check, found->check_id)) {
+            found->check = 0;
+        }
+    }
+}
+
+static void inquiry_put_event(const struct inquiry *inquiry, const struct event *event,
+                              struct buffer *out)
+{
+    const struct clue *clues = (const void *)inquiry->clues.data;
+    const size_t count = inquiry->clues.size / sizeof(*clues);
+    const struct journal_entry entry = inquiry_get(inquiry, event->id);
+    struct matches found = {0};
+
+    for (size_t i = event->clues > CLUES_REACH ? event->clues - CLUES_REACH : 0;
+         i < count && i < event->clues + CLUES_REACH; i++) {
+        const struct clue *clue = &clues[i];
+        const bool recent = clue->time_ms + RECENT_MS > entry.time_ms;
+
+        if (clue->kind == JOURNAL_LEADER_ELECTED && recent && clue->time_ms <= entry.time_ms) {
+            found.election = clue->id;
+        } else if (clue->kind == JOURNAL_LEADER_MISSED && clue->since_ms < entry.time_ms &&
+                   clue->time_ms + SLACK_MS > entry.time_ms &&
+                   clue->time_ms < entry.time_ms + SLACK_MS) {
+            found.missed = clue->id;
+        } else if (slice_equal_nocase(clue->node, entry.text[JOURNAL_NODE])) {
+            match_node(&found, &entry, clue);
+        }
+    }
+    json_open(out, '{');
+    put_time(out, "Time", entry.time_ms);
+    explain_put_words(out, &(struct explain_case){
+                               .entry = entry,
+                               .member = inquiry_get(inquiry, found.member),
+                               .back = inquiry_get(inquiry, found.back),
+                               .pause = inquiry_get(inquiry, found.pause),
+                               .stop = inquiry_get(inquiry, found.stop),
+                               .check = inquiry_get(inquiry, found.check),
+                               .election = inquiry_get(inquiry, found.election),
+                               .missed = inquiry_get(inquiry, found.missed),
+                               .flaps = found.flaps,
+                               .sees_node = caller_sees(inquiry->question->caller,
+                                                        entry.text[JOURNAL_NODE], SLICE_EMPTY),
+                           });
+    json_member(out, "Entry");
+    explain_put_entry(out, &entry);
+    buffer_append_char(out, '}');
+}
+
+/* --- who held the lock --- */
+
+/* `holder` NULL: nobody did. A time of 0 is not known; `open`: it lasts. */
+static void inquiry_put_span(const struct inquiry *inquiry, const struct journal_entry *holder,
+                             uint64_t from_ms, uint64_t to_ms, bool open, struct buffer *out)
+{
+    if ((to_ms != 0 ? to_ms : from_ms) < inquiry->question->since_ms ||
+        (holder == NULL && (from_ms == 0 || to_ms == 0))) {
+        return;
+    }
+    json_open(out, '{');
+    if (holder != NULL) {
+        json_member_string(out, "Holder", explain_holder(holder));
+        json_member_string(out, "Node", holder->text[JOURNAL_NODE]);
+        json_member_string(out, "Session", holder->text[JOURNAL_SESSION]);
+    }
+    put_time(out, "From", from_ms);
+    put_time(out, "To", open ? 0 : to_ms);
+    json_member_bool(out, "Current", open);
+    if (from_ms != 0 && to_ms != 0) {
+        json_member_double(out, "Seconds", explain_seconds(from_ms, to_ms));
+    }
+    buffer_append_char(out, '}');
+}
+
+/* The time from the entry `last` to the entry `next`. Where they do not fit each other, the journal
+ * has missed a change, and nothing is claimed of its time. */
+static void inquiry_put_between(const struct inquiry *inquiry, const struct journal_entry *last,
+                                const struct journal_entry *next, bool open, struct buffer *out)
+{
+    const bool held = last->kind == JOURNAL_LOCK_ACQUIRED;
+    const bool ends = next->kind != JOURNAL_LOCK_ACQUIRED;
+    const bool fits =
+        held ? ends && slice_equal(last->text[JOURNAL_SESSION], next->text[JOURNAL_SESSION])
+             : !ends;
+
+    if (held && !fits) {
+        inquiry_put_span(inquiry, last, last->time_ms, 0, false, out);
+    }
+    inquiry_put_span(inquiry, ends ? next : NULL, fits ? last->time_ms : 0, next->time_ms, open,
+                     out);
+}
+
+static void inquiry_put_spans(const struct inquiry *inquiry, size_t count, struct buffer *out)
+{
+    const struct explain_question *question = inquiry->question;
+    /* The present ends the last span, as the next entry would. */
+    struct journal_entry last = {0},
+                         now = {.kind = JOURNAL_LOCK_ACQUIRED, .time_ms = question->now_ms};
+    char id[UUID_TEXT_BYTES + 1];
+    struct kv_entry key;
+    struct session session;
+
+    for (size_t i = 0; i < count; i++) {
+        const struct journal_entry next = inquiry_get(inquiry, inquiry->events[i].id);
+
+        if (next.kind >= JOURNAL_LOCK_ACQUIRED && next.kind <= JOURNAL_LOCK_LOST) {
+            inquiry_put_between(inquiry, &last, &next, false, out);
+            last = next;
+        }
+    }
+    if (kv_get(inquiry->txn, question->name, &key) == STORE_OK &&
+        session_get(inquiry->txn, &key.session, &session) == STORE_OK) {
+        const bool sees = caller_may(question->caller, RESOURCE_SESSION, session.node, ACCESS_READ);
+
+        uuid_format(&session.id, id);
+        now.kind = JOURNAL_LOCK_RELEASED;
+        now.text[JOURNAL_SESSION] = slice_from_text(id);
+        now.text[JOURNAL_SESSION_NAME] = sees ? session.name : SLICE_EMPTY;
+        now.text[JOURNAL_NODE] = sees ? session.node : SLICE_EMPTY;
+    }
+    inquiry_put_between(inquiry, &last, &now, true, out);
+}
+
+/* --- the answer --- */
+
+static int compare_ids(const void *left, const void *right)
+{
+    const struct event *a = left, *b = right;
+
+    return (a->id > b->id) - (a->id < b->id);
+}
+
+/* What a server saw while there was no leader was written later than it happened. */
+static int compare_times(const void *left, const void *right)
+{
+    const struct event *a = left, *b = right;
+
+    return a->time_ms == b->time_ms ? compare_ids(a, b) : a->time_ms > b->time_ms ? 1 : -1;
+}
+
+int explain(struct store_txn *txn, const struct explain_question *question, struct buffer *out,
+            uint64_t *index)
+{
+    struct inquiry inquiry = {.txn = txn, .question = question};
+
+    *index = 0;
+    const int rc = inquiry_collect(&inquiry, index);
+    const size_t count = inquiry.count < EXPLAIN_EVENTS_MAX ? inquiry.count : EXPLAIN_EVENTS_MAX;
+
+    qsort(inquiry.events, count, sizeof(struct event), compare_ids);
+    json_open(out, '{');
+    put_time(out, "Now", question->now_ms);
+    json_member_bool(out, "KnownLeader", question->known_leader);
+    put_time(out, "JournalBegins", inquiry.begins_ms);
+    json_member_bool(out, "Truncated",
+                     count < inquiry.count && inquiry.events[0].time_ms >= question->since_ms);
+    json_member_open(out, "Spans", '[');
+    if (question->subject == JOURNAL_KEY) {
+        inquiry_put_spans(&inquiry, count, out);
+    }
+    buffer_append_char(out, ']');
+    qsort(inquiry.events, count, sizeof(struct event), compare_times);
+    json_member_open(out, "Events", '[');
+    for (size_t i = 0; i < count; i++) {
+        if (inquiry.events[i].time_ms >= question->since_ms) {
+            inquiry_put_event(&inquiry, &inquiry.events[i], out);
+        }
+    }
+    buffer_append_text(out, "]}");
+    buffer_deinit(&inquiry.clues);
+    return rc;
+}

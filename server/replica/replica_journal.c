@@ -1,0 +1,281 @@
+/* What this server gives to the journal (state/journal.h): evidence with the commands that it
+ * proposes, and notes of what it has seen itself. Notes wait here until there is a leader. */
+
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "server/base/wall.h"
+#include "server/replica/replica_internal.h"
+
+/* --- whether --- */
+
+/* A server of an earlier version stops at a command with evidence. So the journal begins when all
+ * servers have sent vitals, which those do not. Once it has begun, it goes on. */
+static bool journal_may_begin(struct replica *replica)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    bool all = configuration->count > 0;
+    struct store_txn txn;
+    uint64_t entries = 0;
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        const raft_id id = configuration->servers[i].id;
+        const struct replica_standing *standing = replica_standing_of(replica, id);
+
+        all = all && (id == replica->id || (standing != NULL && standing->has_vitals));
+    }
+    if (!all && store_read_begin(replica->store, &txn) == STORE_OK) {
+        (void)store_table_count(&txn, STORE_JOURNAL, &entries); /* Failed: it is asked again. */
+        store_read_end(&txn);
+    }
+    return all || entries > 0;
+}
+
+bool replica_journal_is_on(struct replica *replica)
+{
+    if (!replica->journal.on && replica->options.journal && !replica->stopping) {
+        replica->journal.on = journal_may_begin(replica);
+    }
+    return replica->journal.on;
+}
+
+/* Counts a command of the sender. One that takes locks all the time would push everybody's history
+ * out of the journal: it is muted until it has been calm for a whole window. */
+static bool journal_mutes(struct replica *replica, const struct journal_entry *evidence)
+{
+    const uint64_t window = replica_now_ms(replica) / REPLICA_SENDER_WINDOW_MS;
+    uint64_t hash = 0;
+
+    for (int field = JOURNAL_ADDRESS; field <= JOURNAL_AGENT; field++) {
+        for (size_t i = 0; i < evidence->text[field].size; i++) {
+            hash = hash * 131 + (uint8_t)evidence->text[field].data[i];
+        }
+    }
+    struct replica_sender *sender = &replica->journal.senders[hash % REPLICA_SENDERS];
+
+    if (sender->hash != hash || sender->window != window) {
+        const bool muted = sender->hash == hash && sender->window + 1 == window &&
+                           sender->count > REPLICA_SENDER_LOCKS_MAX;
+
+        *sender = (struct replica_sender){.hash = hash, .window = window, .muted = muted};
+    }
+    if (++sender->count > REPLICA_SENDER_LOCKS_MAX && !sender->muted) {
+        struct journal_entry note = *evidence;
+
+        sender->muted = true;
+        note.kind = JOURNAL_SENDER_MUTED;
+        replica_note(replica, &note);
+    }
+    return sender->muted;
+}
+
+/* Whether the command ends a session that holds a lock, as far as this server knows. */
+static bool journal_takes_locks(struct replica *replica, struct slice command)
+{
+    struct store_txn txn;
+
+    if (command_type_of(command) != COMMAND_SESSION_DESTROY ||
+        store_read_begin(replica->store, &txn) != STORE_OK) {
+        return false;
+    }
+    const size_t locks = command_records(&txn, command, 1);
+
+    store_read_end(&txn);
+    return locks > 0;
+}
+
+/* --- evidence --- */
+
+/* Says through which server it came, unless the evidence names one. */
+static struct journal_entry journal_signed(const struct replica *replica,
+                                           const struct journal_entry *evidence)
+{
+    struct journal_entry entry = *evidence;
+
+    if (entry.text[JOURNAL_SERVER].size == 0) {
+        entry.text[JOURNAL_SERVER] = slice_from_text(replica->options.self.name);
+    }
+    return entry;
+}
+
+void replica_attest(struct replica *replica, struct slice command,
+                    const struct journal_entry *evidence, replica_propose_done done, void *context)
+{
+    struct buffer attested = {0};
+
+    if (command.size > 0 && replica_journal_is_on(replica) &&
+        (command_news(command) != COMMAND_ROUTINE || evidence->cause != JOURNAL_NO_CAUSE ||
+         !journal_mutes(replica, evidence) || journal_takes_locks(replica, command))) {
+        const struct journal_entry entry = journal_signed(replica, evidence);
+
+        command_encode_attested(&attested, &entry, command);
+        command = attested.failed ? command : buffer_slice(&attested);
+    }
+    replica_propose(replica, command, done, context);
+    buffer_deinit(&attested);
+}
+
+void replica_journal_renewal(struct replica *replica, const struct journal_entry *sender,
+                             struct buffer *out)
+{
+    if (sender != NULL && replica_journal_is_on(replica)) {
+        const struct journal_entry entry = journal_signed(replica, sender);
+
+        journal_encode(out, &entry);
+    }
+}
+
+uint64_t replica_wall_ms(const struct replica *replica, uint64_t at_ms)
+{
+    return wall_now_ms() - (replica_now_ms(replica) - at_ms);
+}
+
+/* --- notes --- */
+
+void replica_note(struct replica *replica, const struct journal_entry *note)
+{
+    struct journal_entry entry = journal_signed(replica, note);
+    struct buffer *notes = &replica->journal.notes;
+    struct buffer command = {0};
+
+    entry.time_ms = entry.time_ms != 0 ? entry.time_ms : wall_now_ms();
+    command_encode_attested(&command, &entry, SLICE_EMPTY);
+    if (replica->options.journal && !command.failed && notes->size < REPLICA_NOTES_BYTES_MAX) {
+        buffer_put_string(notes, buffer_slice(&command));
+    }
+    if (notes->failed) {
+        replica_fatal("out of memory");
+    }
+    buffer_deinit(&command);
+}
+
+static void journal_on_noted(void *context, enum replica_error error,
+                             const struct command_result *result)
+{
+    struct replica *replica = context;
+    struct buffer *notes = &replica->journal.notes;
+    struct reader it = reader_from(buffer_slice(notes));
+
+    (void)result;
+    replica->journal.noting = false;
+    if (error == REPLICA_OK) { /* Else the sweep tries again: twice is better than never. */
+        (void)reader_string(&it);
+        notes->size = (size_t)(it.end - it.at);
+        memmove(notes->data, it.at, notes->size);
+        replica_journal_turn(replica);
+    }
+}
+
+void replica_journal_turn(struct replica *replica)
+{
+    struct replica_journal *journal = &replica->journal;
+    struct reader it = reader_from(buffer_slice(&journal->notes));
+
+    if (journal->notes.size > 0 && !journal->noting && replica->leader != 0 &&
+        replica_journal_is_on(replica)) {
+        journal->noting = true;
+        replica_propose(replica, reader_string(&it), journal_on_noted, replica);
+    }
+}
+
+/* --- what this server sees --- */
+
+void replica_journal_peer_lost(struct replica *replica, raft_id id)
+{
+    char name[GOSSIP_NAME_BYTES_MAX + 1];
+
+    if (id == replica->leader && replica->journal.cause == JOURNAL_SILENCE) {
+        replica->journal.cause = JOURNAL_CONNECTION_LOST;
+    }
+    if (replica->role == RAFT_LEADER || replica->leader == 0) { /* Else the leader tells. */
+        replica_note(replica, &(struct journal_entry){
+                                  .kind = JOURNAL_SERVER_UNREACHABLE,
+                                  .text[JOURNAL_NODE] = slice_from_text(
+                                      replica_server_name(replica, id, name, sizeof(name)))});
+    }
+}
+
+void replica_journal_servers_changed(struct replica *replica)
+{
+    struct replica_peer peers[RAFT_SERVERS_MAX];
+    const size_t count = replica_peers(replica, peers, RAFT_SERVERS_MAX);
+    struct buffer names = {0};
+
+    for (size_t i = 0; i < count; i++) {
+        buffer_printf(&names, "%s%s%s", i > 0 ? ", " : "", peers[i].name,
+                      peers[i].voter ? "" : " (no vote)");
+    }
+    replica_note(replica, &(struct journal_entry){.kind = JOURNAL_SERVERS_CHANGED,
+                                                  .text[JOURNAL_DETAIL] = buffer_slice(&names)});
+    buffer_deinit(&names);
+}
+
+/* Appends how many voters this server hears, itself included, if they are too few: "2 of 5". */
+static void journal_count_heard(const struct replica *replica, struct buffer *out)
+{
+    struct replica_vitals all[RAFT_SERVERS_MAX];
+    const size_t count = replica_vitals(replica, all, RAFT_SERVERS_MAX);
+    size_t heard = 0, voters = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        voters += all[i].peer.voter;
+        heard += all[i].peer.voter && all[i].heard;
+    }
+    if (heard <= voters / 2) {
+        buffer_printf(out, "%zu of %zu", heard, voters);
+    }
+}
+
+void replica_journal_sweep(struct replica *replica, uint64_t now_ms)
+{
+    struct replica_journal *journal = &replica->journal;
+
+    if (replica->leader == 0 && journal->lost_ms != 0 && journal->heard.size == 0 &&
+        now_ms - journal->lost_ms >= REPLICA_OUTAGE_MS) {
+        journal_count_heard(replica, &journal->heard);
+    }
+    replica_journal_turn(replica);
+}
+
+void replica_journal_leader(struct replica *replica, raft_id leader)
+{
+    struct replica_journal *journal = &replica->journal;
+    const uint64_t now_ms = replica_now_ms(replica);
+    char name[GOSSIP_NAME_BYTES_MAX + 1], refused[24];
+
+    if (replica->leader != 0) {
+        const uint64_t silent_ms = raft_last_contact_ms(replica->raft, now_ms);
+
+        journal->former = replica->leader;
+        journal->lost_ms =
+            now_ms - (replica->leader == replica->id || silent_ms > now_ms ? 0 : silent_ms);
+        journal->refused = 0;
+    }
+    if (leader == 0) {
+        return;
+    }
+    struct journal_entry note = {
+        .since_ms = journal->lost_ms == 0 ? 0 : replica_wall_ms(replica, journal->lost_ms),
+        .text[JOURNAL_NODE] = slice_from_text(replica->options.self.name)};
+
+    if (journal->heard.size > 0) {
+        struct journal_entry missed = note;
+
+        (void)snprintf(refused, sizeof(refused), "%" PRIu64, journal->refused);
+        missed.kind = JOURNAL_LEADER_MISSED;
+        missed.text[JOURNAL_STATUS] = buffer_slice(&journal->heard);
+        missed.text[JOURNAL_DETAIL] = slice_from_text(refused);
+        replica_note(replica, &missed);
+        buffer_deinit(&journal->heard);
+    }
+    if (leader == replica->id) {
+        note.kind = JOURNAL_LEADER_ELECTED;
+        if (journal->former != 0 && journal->former != leader) {
+            note.cause = journal->cause;
+            note.text[JOURNAL_DETAIL] =
+                slice_from_text(replica_server_name(replica, journal->former, name, sizeof(name)));
+        }
+        replica_note(replica, &note);
+    }
+    journal->cause = JOURNAL_SILENCE; /* Until something better is known of this leader's end. */
+}

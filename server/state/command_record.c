@@ -1,0 +1,451 @@
+/* Commands as bytes: encoding, stamping, decoding. */
+
+#include <endian.h>
+
+#include "server/state/command_internal.h"
+#include "server/state/coordinate.h"
+
+enum {
+    COMMAND_STAMP_OFFSET = 2, /* after version and type */
+    COMMAND_HEADER_BYTES = COMMAND_STAMP_OFFSET + sizeof(uint64_t),
+};
+
+/* --- encoding --- */
+
+static void encode_header(struct buffer *out, enum command_type type)
+{
+    buffer_put_u8(out, COMMAND_VERSION);
+    buffer_put_u8(out, (uint8_t)type);
+    buffer_put_u64(out, 0); /* command_stamp's place */
+}
+
+static void put_uuid(struct buffer *out, const struct uuid *uuid)
+{
+    buffer_append(out, uuid->bytes, UUID_BYTES);
+}
+
+void command_encode_leader_start(struct buffer *out)
+{
+    encode_header(out, COMMAND_LEADER_START);
+}
+
+void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct slice key,
+                       struct slice value, uint64_t flags, uint64_t cas, const struct uuid *session)
+{
+    static const struct uuid none = {{0}};
+
+    encode_header(out, COMMAND_KV);
+    buffer_put_u8(out, (uint8_t)verb);
+    buffer_put_u64(out, flags);
+    buffer_put_u64(out, cas);
+    put_uuid(out, session != NULL ? session : &none);
+    buffer_put_string(out, key);
+    buffer_put_string(out, value);
+}
+
+void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl_record *record)
+{
+    encode_header(out, COMMAND_ACL);
+    buffer_put_u8(out, (uint8_t)verb);
+    acl_encode(out, record);
+}
+
+void command_encode_session_create(struct buffer *out, const struct session *session)
+{
+    encode_header(out, COMMAND_SESSION_CREATE);
+    session_encode(out, session);
+}
+
+void command_encode_session_destroy(struct buffer *out, const struct uuid *id, struct slice cause)
+{
+    if (cause.size > COMMAND_CAUSE_BYTES_MAX) {
+        cause.size = COMMAND_CAUSE_BYTES_MAX;
+    }
+    encode_header(out, COMMAND_SESSION_DESTROY);
+    put_uuid(out, id);
+    buffer_put_string(out, cause);
+}
+
+void command_encode_register(struct buffer *out, const struct catalog_registration *registration)
+{
+    encode_header(out, COMMAND_REGISTER);
+    catalog_registration_encode(out, registration);
+}
+
+void command_encode_deregister(struct buffer *out, struct slice node, struct slice service_id,
+                               struct slice check_id)
+{
+    encode_header(out, COMMAND_DEREGISTER);
+    buffer_put_string(out, node);
+    buffer_put_string(out, service_id);
+    buffer_put_string(out, check_id);
+}
+
+void command_encode_member(struct buffer *out, enum catalog_member_status status,
+                           const struct catalog_registration *registration)
+{
+    encode_header(out, COMMAND_MEMBER);
+    buffer_put_u8(out, (uint8_t)status);
+    catalog_registration_encode(out, registration);
+}
+
+void command_encode_reap(struct buffer *out, uint64_t tombstone_index)
+{
+    encode_header(out, COMMAND_REAP);
+    buffer_put_u64(out, tombstone_index);
+}
+
+void command_encode_txn(struct buffer *out, struct slice ops)
+{
+    encode_header(out, COMMAND_TXN);
+    buffer_append_slice(out, ops);
+}
+
+void command_encode_autopilot(struct buffer *out, enum autopilot_set_mode mode, uint64_t cas,
+                              const struct autopilot_config *config)
+{
+    encode_header(out, COMMAND_AUTOPILOT);
+    buffer_put_u8(out, (uint8_t)mode);
+    buffer_put_u64(out, cas);
+    autopilot_config_encode(out, config);
+}
+
+void command_encode_cluster_id(struct buffer *out, const struct uuid *id)
+{
+    encode_header(out, COMMAND_CLUSTER_ID);
+    put_uuid(out, id);
+}
+
+void command_encode_restore(struct buffer *out, enum command_restore_step step,
+                            const struct uuid *id, struct slice records,
+                            const struct restore_sum *sum)
+{
+    static const struct restore_sum none;
+
+    encode_header(out, COMMAND_RESTORE);
+    buffer_put_u8(out, (uint8_t)step);
+    put_uuid(out, id);
+    buffer_put_u64(out, sum == NULL ? none.records : sum->records);
+    buffer_put_u64(out, sum == NULL ? none.hash : sum->hash);
+    buffer_append_slice(out, records);
+}
+
+void command_encode_coordinates(struct buffer *out, struct slice batch)
+{
+    encode_header(out, COMMAND_COORDINATES);
+    buffer_append_slice(out, batch);
+}
+
+void command_encode_attested(struct buffer *out, const struct journal_entry *evidence,
+                             struct slice command)
+{
+    encode_header(out, COMMAND_ATTESTED);
+    buffer_put_u64(out, 0); /* command_stamp_wall's place */
+    buffer_put_string(out, command);
+    journal_encode(out, evidence);
+}
+
+struct slice command_unwrap(struct slice command)
+{
+    struct reader reader = reader_from(command);
+
+    if (command_type_of(command) != COMMAND_ATTESTED) {
+        return command;
+    }
+    (void)reader_bytes(&reader, COMMAND_HEADER_BYTES + sizeof(uint64_t));
+    return reader_string(&reader);
+}
+
+enum command_news command_news(struct slice command)
+{
+    const enum command_type type = command_type_of(command);
+
+    if (type == COMMAND_KV) {
+        const enum command_kv_verb verb = command_kv_verb_of(command);
+
+        return verb <= COMMAND_KV_CAS      ? COMMAND_NO_NEWS
+               : verb <= COMMAND_KV_UNLOCK ? COMMAND_ROUTINE
+                                           : COMMAND_NOTABLE;
+    }
+    return type == COMMAND_SESSION_CREATE || type == COMMAND_SESSION_DESTROY ? COMMAND_ROUTINE
+                                                                             : COMMAND_NOTABLE;
+}
+
+bool command_replaces_state(struct slice command)
+{
+    struct reader reader = reader_from(command_unwrap(command));
+    const uint8_t version = reader_u8(&reader);
+    const uint8_t type = reader_u8(&reader);
+
+    (void)reader_u64(&reader);
+    return version == COMMAND_VERSION && type == COMMAND_RESTORE &&
+           reader_u8(&reader) == COMMAND_RESTORE_FINISH;
+}
+
+/* Whether any operation of a transaction can make the state larger. */
+static bool txn_grows(struct slice ops)
+{
+    struct reader it = reader_from(ops);
+    struct txn_op op;
+
+    while (txn_op_next(&it, &op)) {
+        if (op.verb == TXN_SET || op.verb == TXN_CAS || op.verb == TXN_LOCK ||
+            op.verb == TXN_UNLOCK) {
+            return true;
+        }
+    }
+    return false;
+}
+
+enum command_type command_type_of(struct slice command)
+{
+    struct reader reader = reader_from(command);
+
+    (void)reader_u8(&reader);
+    return (enum command_type)reader_u8(&reader);
+}
+
+enum command_kv_verb command_kv_verb_of(struct slice command)
+{
+    struct reader reader = reader_from(command);
+
+    (void)reader_u8(&reader);
+    (void)reader_u8(&reader);
+    (void)reader_u64(&reader);
+    return (enum command_kv_verb)reader_u8(&reader);
+}
+
+bool command_grows(struct slice command)
+{
+    struct reader reader = reader_from(command_unwrap(command));
+    enum command_type type;
+
+    (void)reader_u8(&reader);
+    type = (enum command_type)reader_u8(&reader);
+    (void)reader_u64(&reader);
+    switch (type) {
+    case COMMAND_KV:
+        return reader_u8(&reader) <= COMMAND_KV_UNLOCK;
+    case COMMAND_SESSION_CREATE:
+    case COMMAND_REGISTER:
+    case COMMAND_COORDINATES:
+        return true;
+    case COMMAND_RESTORE:
+        return reader_u8(&reader) != COMMAND_RESTORE_ABORT;
+    case COMMAND_ACL:
+        return reader_u8(&reader) <= ACL_UPDATE;
+    case COMMAND_TXN:
+        return txn_grows(slice_from(reader.at, (size_t)(reader.end - reader.at)));
+    case COMMAND_LEADER_START:
+    case COMMAND_SESSION_DESTROY:
+    case COMMAND_DEREGISTER:
+    case COMMAND_REAP:
+    case COMMAND_MEMBER:
+    case COMMAND_AUTOPILOT: /* One small record, and what may help to get out of trouble. */
+    case COMMAND_CLUSTER_ID:
+    case COMMAND_ATTESTED:
+        break;
+    }
+    return false;
+}
+
+static void stamp_at(void *command, size_t offset, uint64_t ms)
+{
+    const uint64_t bytes = htole64(ms);
+
+    memcpy((char *)command + offset, &bytes, sizeof(bytes));
+}
+
+void command_stamp_wall(void *command, uint64_t wall_ms)
+{
+    stamp_at(command, COMMAND_HEADER_BYTES, wall_ms);
+}
+
+bool command_stamp(void *command, size_t size, uint64_t now_ms)
+{
+    if (size < COMMAND_HEADER_BYTES) {
+        return false;
+    }
+    stamp_at(command, COMMAND_STAMP_OFFSET, now_ms);
+    return true;
+}
+
+/* --- decoding --- */
+
+static struct uuid read_uuid(struct reader *reader)
+{
+    struct uuid uuid = {{0}};
+    const struct slice bytes = reader_bytes(reader, UUID_BYTES);
+
+    if (bytes.size == UUID_BYTES) {
+        memcpy(uuid.bytes, bytes.data, UUID_BYTES);
+    }
+    return uuid;
+}
+
+static bool decode_kv(struct reader *reader, struct command *out)
+{
+    const uint8_t verb = reader_u8(reader);
+
+    out->kv.flags = reader_u64(reader);
+    out->kv.cas = reader_u64(reader);
+    out->kv.session = read_uuid(reader);
+    out->kv.key = reader_string(reader);
+    out->kv.value = reader_string(reader);
+    if (!reader_done(reader) || verb < COMMAND_KV_SET || verb > COMMAND_KV_DELETE_PREFIX) {
+        return false;
+    }
+    out->kv.verb = (enum command_kv_verb)verb;
+    return out->kv.key.size <= COMMAND_KEY_BYTES_MAX &&
+           (out->kv.key.size > 0 || out->kv.verb == COMMAND_KV_DELETE_PREFIX);
+}
+
+static bool decode_destroy(struct reader *reader, struct command *out)
+{
+    out->destroy.id = read_uuid(reader);
+    out->destroy.cause = reader_string(reader);
+    return reader_done(reader) && out->destroy.cause.size <= COMMAND_CAUSE_BYTES_MAX;
+}
+
+static bool decode_deregister(struct reader *reader, struct command *out)
+{
+    out->deregister.node = reader_string(reader);
+    out->deregister.service_id = reader_string(reader);
+    out->deregister.check_id = reader_string(reader);
+    return reader_done(reader);
+}
+
+static bool decode_autopilot(struct reader *reader, struct command *out)
+{
+    const uint8_t mode = reader_u8(reader);
+
+    out->autopilot.cas = reader_u64(reader);
+    if (!autopilot_config_read(reader, &out->autopilot.config) || !reader_done(reader) ||
+        mode < AUTOPILOT_SET || mode > AUTOPILOT_SET_INITIAL) {
+        return false;
+    }
+    out->autopilot.mode = (enum autopilot_set_mode)mode;
+    return true;
+}
+
+static bool decode_txn(struct slice ops, struct command *out)
+{
+    uint32_t count;
+
+    out->txn_ops = ops;
+    return txn_decode(ops, &count);
+}
+
+static bool decode_restore(struct reader *reader, struct command *out)
+{
+    const uint8_t step = reader_u8(reader);
+
+    out->restore.id = read_uuid(reader);
+    out->restore.sum.records = reader_u64(reader);
+    out->restore.sum.hash = reader_u64(reader);
+    if (reader->failed || step < COMMAND_RESTORE_BEGIN || step > COMMAND_RESTORE_ABORT ||
+        uuid_is_zero(&out->restore.id)) {
+        return false;
+    }
+    out->restore.step = (enum command_restore_step)step;
+    out->restore.records = slice_from(reader->at, (size_t)(reader->end - reader->at));
+    if (step == COMMAND_RESTORE_FINISH) {
+        return restore_origin_decode(out->restore.records, &out->restore.origin);
+    }
+    return step == COMMAND_RESTORE_ADD ? restore_records_valid(out->restore.records)
+                                       : out->restore.records.size == 0;
+}
+
+static bool decode_plain(struct slice bytes, struct command *out)
+{
+    struct reader reader = reader_from(bytes);
+    const uint8_t version = reader_u8(&reader);
+    const uint8_t type = reader_u8(&reader);
+
+    out->now_ms = reader_u64(&reader);
+    if (reader.failed || version != COMMAND_VERSION) {
+        return false;
+    }
+    out->type = (enum command_type)type;
+    const struct slice rest = slice_from(reader.at, (size_t)(reader.end - reader.at));
+    switch (type) { /* By the byte, not by the enum: what is unknown must fall out below. */
+    case COMMAND_LEADER_START:
+        return reader_done(&reader);
+    case COMMAND_KV:
+        return decode_kv(&reader, out);
+    case COMMAND_SESSION_CREATE:
+        return session_decode(rest, &out->create) && !uuid_is_zero(&out->create.id);
+    case COMMAND_SESSION_DESTROY:
+        return decode_destroy(&reader, out);
+    case COMMAND_REGISTER:
+        return catalog_registration_decode(rest, &out->registration);
+    case COMMAND_MEMBER:
+        out->member_status = (enum catalog_member_status)reader_u8(&reader);
+        return out->member_status >= CATALOG_MEMBER_ALIVE &&
+               out->member_status <= CATALOG_MEMBER_STATUS_LAST &&
+               catalog_registration_decode(slice_from(rest.data + 1, rest.size - 1),
+                                           &out->registration);
+    case COMMAND_DEREGISTER:
+        return decode_deregister(&reader, out);
+    case COMMAND_REAP:
+        out->tombstone_index = reader_u64(&reader);
+        return reader_done(&reader);
+    case COMMAND_TXN:
+        return decode_txn(rest, out);
+    case COMMAND_RESTORE:
+        return decode_restore(&reader, out);
+    case COMMAND_COORDINATES:
+        out->coordinates = rest;
+        return coordinates_valid(rest);
+    case COMMAND_AUTOPILOT:
+        return decode_autopilot(&reader, out);
+    case COMMAND_ACL:
+        out->acl.verb = (enum acl_verb)reader_u8(&reader);
+        return out->acl.verb >= ACL_CREATE && out->acl.verb <= ACL_INITIALIZE &&
+               acl_decode(slice_from(rest.data + 1, rest.size - 1), &out->acl.record);
+    case COMMAND_CLUSTER_ID:
+        out->cluster_id = read_uuid(&reader);
+        return reader_done(&reader) && !uuid_is_zero(&out->cluster_id);
+    }
+    return false;
+}
+
+bool command_decode(struct slice bytes, struct command *out)
+{
+    struct reader reader = reader_from(bytes);
+
+    out->attested = reader_u8(&reader) == COMMAND_VERSION && reader_u8(&reader) == COMMAND_ATTESTED;
+    if (!out->attested) {
+        return decode_plain(bytes, out);
+    }
+    const uint64_t now_ms = reader_u64(&reader);
+    const uint64_t wall_ms = reader_u64(&reader);
+    const struct slice wrapped = reader_string(&reader);
+
+    out->type = COMMAND_ATTESTED;
+    if (reader.failed || (wrapped.size > 0 && !decode_plain(wrapped, out)) ||
+        !journal_decode(slice_from(reader.at, (size_t)(reader.end - reader.at)), &out->evidence)) {
+        return false;
+    }
+    out->now_ms = now_ms;
+    out->evidence.time_ms = out->evidence.time_ms != 0 ? out->evidence.time_ms : wall_ms;
+    return true;
+}
+
+bool command_valid(struct slice command)
+{
+    struct command decoded;
+
+    return command_decode(command, &decoded);
+}
+
+bool command_registration(struct slice command, struct catalog_registration *out)
+{
+    struct command decoded;
+
+    if (!command_decode(command, &decoded) || decoded.type != COMMAND_REGISTER) {
+        return false;
+    }
+    *out = decoded.registration;
+    return true;
+}

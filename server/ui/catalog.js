@@ -1,0 +1,72 @@
+// Services and nodes, with their checks.
+
+import { story } from './locks.js';
+import { card, escapePath, groupBy, h, link, settings, state, table } from './parts.js';
+
+const STATUSES = ['critical', 'warning', 'passing'];
+
+const rank = (checks = []) => Math.min(2, ...checks.map(check => STATUSES.indexOf(check.Status)).filter(at => at >= 0));
+const inDNS = instance => instance.Checks.every(check => check.Status !== 'critical' && !(settings.OnlyPassing && check.Status === 'warning'));
+const addressOf = ({ Node, Service }) => `${Service.Address || Node.Address} port ${Service.Port}`;
+
+const tally = (checks = []) => STATUSES.map(status => {
+  const number = checks.filter(check => check.Status === status).length;
+  return number > 0 && [state(status, `${number} ${status}`), ' '];
+});
+
+export const checkTable = checks => table(['Node', 'Check', 'Status', 'Output'], checks.map(check => [
+  link('nodes', check.Node), check.ServiceName ? link('services', check.ServiceName, check.CheckID) : check.CheckID, state(check.Status), h('code', check.Output)]));
+
+export function services(view) {
+  view.search();
+  view.live(['catalog/services', 'health/state/any'], (tags, all) => {
+    // The checks of a failed node keep their last status, but its instances are out all the same.
+    const failed = new Set((all ?? []).filter(check => !check.ServiceID && check.Status === 'critical').map(check => check.Node));
+    const checks = groupBy((all ?? []).map(check => failed.has(check.Node) ? { ...check, Status: 'critical' } : check), check => check.ServiceName);
+    const names = Object.keys(tags ?? {}).sort((a, b) => rank(checks.get(a)) - rank(checks.get(b)));
+    return card(null, view.found(names, name => `${name} ${tags[name]}`, shown => table(['Service', 'Tags', 'Checks'],
+      shown.map(name => [link('services', name), tags[name]?.join(', '), tally(checks.get(name))]))));
+  });
+}
+
+export function service(view) {
+  const name = escapePath(view.name);
+  view.search();
+  view.live([`health/service/${name}`, `operator/explain/service/${name}`], (instances, answer) => {
+    const tags = [...new Set((instances ?? []).flatMap(one => one.Service.Tags ?? []))].filter(Boolean).sort();
+    const answers = tag => {
+      const named = (instances ?? []).filter(one => inDNS(one) && (!tag || one.Service.Tags?.some(own => own.toLowerCase() === tag.toLowerCase())));
+      return named.length ? [named.slice(0, 8).map(one => h('div', addressOf(one))), named.length > 8 && `and ${named.length - 8} more`] : state('critical', 'nobody');
+    };
+    return [
+      card('DNS answers now', table(['Name', 'Answer'], ['', ...tags.slice(0, 20)].map(tag => [
+        h('code', [tag, view.name, 'service', settings.Domain].filter(Boolean).join('.')), answers(tag)]))),
+      card('Instances', view.found(instances?.sort((a, b) => inDNS(a) - inDNS(b)), one => `${one.Node.Node} ${addressOf(one)} ${one.Service.Tags}`,
+        shown => table(['Node', 'Address', 'Tags', 'In DNS', 'Checks'], shown.map(one => [
+          link('nodes', one.Node.Node), addressOf(one), one.Service.Tags?.join(', '), inDNS(one) ? state('passing', 'yes') : state('critical', 'no'),
+          one.Checks.map(check => h('details', { open: check.Status !== 'passing' }, h('summary', state(check.Status, ''), check.CheckID), h('code', check.Output)))])))),
+      story(view, answer),
+    ];
+  });
+}
+
+export function nodes(view) {
+  view.search();
+  view.live(['catalog/nodes', 'health/state/any'], (all, health) => {
+    const checks = groupBy(health ?? [], check => check.Node);
+    all?.sort((a, b) => rank(checks.get(a.Node)) - rank(checks.get(b.Node)));
+    return card(null, view.found(all, one => `${one.Node} ${one.Address}`, shown => table(['Node', 'Address', 'Checks'],
+      shown.map(one => [link('nodes', one.Node), one.Address, tally(checks.get(one.Node))]))));
+  });
+}
+
+export function node(view) {
+  const name = escapePath(view.name);
+  view.live([`catalog/node/${name}`, `health/node/${name}`, `operator/explain/node/${name}`], (found, checks, answer) => [
+    found?.Node ? card(`Services at ${found.Node.Address}`, table(['Service', 'Port', 'Tags'],
+      Object.values(found.Services ?? {}).map(one => [link('services', one.Service), one.Port, one.Tags?.join(', ')])))
+      : card(null, 'The catalog shows no such node now.'),
+    card('Checks', checkTable(checks ?? [])),
+    story(view, answer),
+  ]);
+}

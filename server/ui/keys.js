@@ -1,0 +1,100 @@
+// Keys, their editor, and the sessions that hold them.
+
+import { HELD } from './locks.js';
+import { ask, card, clock, escapePath, groupBy, h, holderOf, link, table, textOf } from './parts.js';
+
+function holderLink(id, all) {
+  const found = id && all?.find(one => one.ID === id);
+  return id && link('sessions', id, found ? `${holderOf(found)} on ${found.Node}` : id);
+}
+
+export function keys(view) {
+  view.search();
+  view.live(['kv/?keys', ...HELD], (names, held, all) => {
+    const holders = new Map((held ?? []).map(entry => [entry.Key, entry.Session]));
+    const typed = view.query.get('q');
+    return card(null, view.found(names, name => name, shown => table(['Key', 'Held by'], shown.map(name => [link('keys', name), holderLink(holders.get(name), all)]))),
+      typed && !names?.includes(typed) && h('p', link('keys', typed, `Open “${typed}” as a new key`)));
+  });
+}
+
+export function key(view) {
+  const path = escapePath(view.name);
+  const editor = h('textarea', { 'aria-label': 'Value', spellcheck: 'false', readonly: '' });
+  const outcome = h('p', { role: 'status' });
+  const buttons = h('div.tools', { hidden: '' },
+    h('button', { onclick: save }, 'Save'), h('button', { onclick: () => load(latest) }, 'Discard changes'), h('button', { onclick: remove }, 'Delete'));
+  let base, latest; // the entry that the editor began with, and the newest
+  let loaded = '';
+  let writable = false;
+
+  function load(entry) {
+    const text = textOf(entry);
+    base = entry;
+    editor.value = text ?? entry.Value;
+    loaded = editor.value;
+    editor.readOnly = !writable || loaded !== text; // A text field would change such a value.
+  }
+
+  /** Each write names the index that the editor began with, so it overwrites nobody else's. */
+  async function write(done, request) {
+    outcome.textContent = await request.then(answer => answer.data, error => error.status === 409 ? false : error).then(result => {
+      if (result instanceof Error) return `That failed: ${result.message}`;
+      if (result === false) return 'Nothing was written: the key has changed meanwhile. “Discard changes” shows how.';
+      loaded = editor.value;
+      if (latest.ModifyIndex !== base.ModifyIndex) load(latest);
+      return done;
+    });
+  }
+
+  function save() {
+    if (editor.readOnly) outcome.textContent = 'This value is no plain text. Change it with proconsul kv put.';
+    else if (!latest.Session || confirm('A session holds this key. Change it all the same?')) {
+      write('Saved.', ask(`kv/${path}?cas=${base.ModifyIndex}&flags=${base.Flags}`, { method: 'PUT', body: editor.value }));
+    }
+  }
+
+  // A transaction, because the journal takes a DELETE with ?cas for a holder that steps down.
+  function remove() {
+    if (confirm(latest.Session ? `${view.name} is a lock. Deleting it may demote a primary. Delete it?` : `Delete ${view.name}?`)) {
+      write('Deleted.', ask('txn', { method: 'PUT', body: JSON.stringify([{ KV: { Verb: 'delete-cas', Key: view.name, Index: base.ModifyIndex } }]) }));
+    }
+  }
+
+  view.live([`kv/${path}`, 'session/list', `internal/ui/writable/${path}`], (entries, all, may) => {
+    const changed = writable !== (may === true);
+    latest = entries?.[0] ?? { ModifyIndex: 0, Flags: '0' };
+    writable = may === true;
+    buttons.hidden = !writable;
+    if (editor.value === loaded && (changed || base?.ModifyIndex !== latest.ModifyIndex)) load(latest);
+    return entries && card(null,
+      h('p', latest.Key ? `Changed at index ${latest.ModifyIndex}. Flags ${latest.Flags}. ` : 'There is no such key. ', link('locks', view.name, 'Its history as a lock')),
+      latest.Session && h('p', 'Held by ', holderLink(latest.Session, all)),
+      textOf(latest) === null && h('p', 'The value is no text. It is shown in base64.'),
+      !writable && h('p', 'Read-only: this token may not write the key.'));
+  });
+  view.root.append(card(null, editor, buttons, outcome));
+}
+
+function sessionTable(shown, held) {
+  const locks = groupBy(held ?? [], entry => entry.Session);
+  return table(['Session', 'Node', 'TTL', 'Checks', 'Behavior', 'Holds'], shown.map(one => [
+    link('sessions', one.ID, holderOf(one)), link('nodes', one.Node), one.TTL || 'none',
+    [...one.NodeChecks ?? [], ...one.Checks ?? [], ...(one.ServiceChecks ?? []).map(check => check.ID)].join(', ') || 'none',
+    one.Behavior, locks.get(one.ID)?.slice(0, 20).map(entry => h('div', link('locks', entry.Key)))]));
+}
+
+export function sessions(view) {
+  view.search();
+  view.live(HELD, (held, all) => card(null, view.found(all?.sort((a, b) => holderOf(a).localeCompare(holderOf(b))),
+    one => `${one.ID} ${one.Name} ${one.Node}`, shown => sessionTable(shown, held))));
+}
+
+export function session(view) {
+  view.live([...HELD, `operator/journal?session=${encodeURIComponent(view.name)}`], (held, all, entries) => {
+    const found = (all ?? []).filter(one => one.ID === view.name);
+    return [card(null, found.length ? sessionTable(found, held) : 'There is no such session now.'),
+      card('History', table(['When', 'What', 'Cause', 'Where'], (entries ?? []).slice(-200).reverse().map(entry => [
+        clock(entry.Time), entry.Kind, entry.Cause, entry.Key ? link('locks', entry.Key) : link('nodes', entry.Node)])))];
+  });
+}

@@ -1,0 +1,98 @@
+// Which view an address leads to, the token, and the first view: what is wrong now.
+
+import { checkTable, node, nodes, service, services } from './catalog.js';
+import { key, keys, session, sessions } from './keys.js';
+import { lock, locks } from './locks.js';
+import { View, card, clock, count, h, href, link, settings, state, table } from './parts.js';
+
+const SLOW_SYNC_US = 50000;
+const BEHIND_ENTRIES = 100000; // more than are written between two reports of a server
+
+const size = bytes => bytes >= 2 ** 30 ? `${(bytes / 2 ** 30).toFixed(1)} GiB` : `${(bytes / 2 ** 20).toFixed(1)} MiB`;
+
+/** Each: how bad it is, what is wrong, what to do. */
+function* problems(servers, failing) {
+  const heard = servers.filter(server => server.Heard);
+  const newest = Math.max(...heard.map(server => server.AppliedIndex));
+  if (servers.length && !servers.some(server => server.Leader)) {
+    yield ['critical', 'The servers have no leader.', 'Nothing can be written, and Patroni demotes its primaries. Bring more than half of the servers back.'];
+  }
+  for (const { Name, ...server } of servers) {
+    if (!server.Heard) yield ['critical', `${Name} does not answer.`, 'Start it, or mend its network. If it is gone for good: proconsul force-leave.'];
+    else if (server.DiskStalled) yield ['critical', `The disk of ${Name} hangs.`, 'Read the log of its kernel.'];
+    else if (server.ShortOfSpace) yield ['critical', `${Name} is short of space.`, 'Free its disk, delete keys, or raise limits.state_max_size.'];
+    else if (server.SyncMicroseconds > SLOW_SYNC_US) yield ['warning', `The disk of ${Name} is slow.`, 'Give its data_dir a disk of its own.'];
+    else if (server.Version && server.AppliedIndex + BEHIND_ENTRIES < newest) yield ['warning', `${Name} is catching up.`, 'Stop no other server meanwhile.'];
+  }
+  if (new Set(heard.map(server => server.Version)).size > 1) yield ['warning', 'The servers run different versions.', 'Finish the upgrade.'];
+  if (failing.length) yield ['warning', `${count(failing.length, 'critical check')}.`, 'DNS leaves out an instance that has one. The output stands below.'];
+}
+
+function overview(view) {
+  view.live(['operator/vitals', 'health/state/critical', 'operator/journal?kind=lock-lost&since=24h'], (servers, failing, lost) => {
+    const wrong = [...problems(servers ?? [], failing ?? [])];
+    const voters = (servers ?? []).filter(server => server.Voter);
+    const spare = voters.filter(server => server.Heard).length - Math.floor(voters.length / 2) - 1;
+    return [
+      card(null, wrong.map(([status, what, advice]) => h('p', h('strong.' + status, what), ' ', advice)),
+        !voters.length ? h('p', servers ? 'No cluster has formed yet. Start as many servers as bootstrap_expect says.' : 'This token may not see the servers.')
+          : !wrong.length && h('p', h('strong.passing', 'All is well.')),
+        spare >= 0 && h('p', `The cluster can lose ${spare ? count(spare, 'server') : 'no server'} and go on.`)),
+      card('Servers', table(['Server', 'Role', 'Address', 'Version', 'Applied', 'Sync', 'State', 'Disk free'],
+        (servers ?? []).sort((a, b) => a.Name.localeCompare(b.Name)).map(server => [
+          link('nodes', server.Name),
+          server.Heard ? state('passing', server.Leader ? 'leader' : server.Voter ? 'follower' : 'no vote yet') : state('critical', 'silent'),
+          server.Address,
+          ...server.Heard && server.Version ? [server.Version, server.AppliedIndex, `${(server.SyncMicroseconds / 1000).toFixed(2)} ms`,
+            size(server.StateBytes), size(server.DiskFreeBytes)] : []]))),
+      card('Locks lost in the last 24 hours', table(['When', 'Lock', 'By'], (lost ?? []).filter(entry => !entry.Key.includes('/members/')).slice(-10).reverse().map(entry => [
+        clock(entry.Time), h('a', { href: href('locks', entry.Key, { at: entry.ID }) }, entry.Key), entry.SessionName ?? entry.Node]))),
+      failing?.length > 0 && card('Critical checks', view.found(failing, check => check.Node, checkTable)),
+    ];
+  });
+}
+
+// For each tab: the view of all, and the view of one.
+const TABS = new Map(Object.entries({
+  now: [overview, overview], locks: [locks, lock], services: [services, service], nodes: [nodes, node], keys: [keys, key], sessions: [sessions, session],
+}));
+const main = document.querySelector('main');
+let view;
+
+function route(event) {
+  const [, asked, path = '', query] = location.hash.match(/^#\/(\w+)\/?([^?]*)\??(.*)/) ?? [];
+  const tab = TABS.has(asked) ? asked : 'now';
+  const name = new URLSearchParams('name=' + path.replace(/[+&]/g, encodeURIComponent)).get('name'); // Never throws.
+  const title = name || tab[0].toUpperCase() + tab.slice(1);
+  for (const a of document.querySelectorAll('nav a')) a.ariaCurrent = a.hash === '#/' + tab ? 'page' : null;
+  document.title = `${title} · Proconsul`;
+  document.getElementById('trouble').textContent = '';
+  main.replaceChildren(h('h1', title));
+  if (event) main.focus();
+  view?.close();
+  view = new View(main, name, new URLSearchParams(query));
+  // A browser resolves dots in a path, so a link could make it send the token to another endpoint.
+  if (/(^|\/)\.\.?(\/|$)/.test(name)) main.append(card(null, 'A browser cannot ask for this name. Use the command line.'));
+  else TABS.get(tab)[name ? 1 : 0](view);
+}
+
+document.getElementById('datacenter').textContent = settings.Datacenter;
+document.getElementById('token').value = sessionStorage.getItem('token') ?? '';
+Object.assign(document.getElementById('login'), {
+  hidden: !settings.ACLs,
+  onsubmit(event) {
+    event.preventDefault();
+    sessionStorage.setItem('token', document.getElementById('token').value.trim());
+    route(event);
+  },
+});
+addEventListener('hashchange', route);
+addEventListener('keydown', event => {
+  const search = main.querySelector('[type=search]');
+  if (event.key === '/' && search && !event.target.matches('input, textarea')) {
+    event.preventDefault();
+    search.focus();
+  }
+});
+document.addEventListener('visibilitychange', () => view.interrupt());
+route();

@@ -1,0 +1,197 @@
+// What the views are made of: elements, requests, and queries that stay up to date.
+// A stranger's text only ever becomes a text node; the content policy forbids all else.
+
+const ROWS = 100; // shown at a time
+const PAUSE_MS = 500; // between two answers of one query
+
+export const settings = await (await fetch('settings.json')).json();
+
+// --- elements ---
+
+/** h('a.lost', {href}, 'text', ...): children may be lists; null, undefined and false are left out. */
+export function h(selector, ...children) {
+  const [tag, ...classes] = selector.split('.');
+  const element = document.createElement(tag);
+  const attributes = children[0]?.constructor === Object ? children.shift() : {};
+  const present = value => value !== null && value !== undefined && value !== false;
+  if (classes.length) element.classList.add(...classes);
+  for (const [name, value] of Object.entries(attributes)) {
+    if (name === 'style') Object.assign(element.style, value);
+    else if (name.startsWith('on')) element[name] = value;
+    else if (present(value)) element.setAttribute(name, value);
+  }
+  for (const child of children.flat(Infinity)) if (present(child)) element.append(child);
+  return element;
+}
+
+/** Makes the children of `old` like those of `fresh`. What is the same stays, and so do focus and selection. */
+function patch(old, fresh) {
+  const wanted = [...fresh.childNodes];
+  while (old.childNodes.length > wanted.length) old.lastChild.remove();
+  wanted.forEach((node, at) => {
+    const there = old.childNodes[at];
+    if (!there) return old.append(node);
+    if (there.isEqualNode(node)) return;
+    if (!node.tagName || there.tagName !== node.tagName) return there.replaceWith(node);
+    for (const { name } of [...there.attributes]) if (!node.hasAttribute(name) && name !== 'open') there.removeAttribute(name);
+    for (const { name, value } of node.attributes) {
+      if (name === 'style') there.style.cssText = value;
+      else there.setAttribute(name, value);
+    }
+    there.onclick = node.onclick;
+    patch(there, node);
+  });
+}
+
+export const escapePath = name => name.split('/').map(encodeURIComponent).join('/');
+export const href = (view, name, query) => `#/${view}/${escapePath(name)}${query ? '?' + new URLSearchParams(query) : ''}`;
+export const link = (view, name, text = name) => h('a', { href: href(view, name) }, text);
+export const card = (title, ...children) => h('section', title && h('h2', title), children);
+export const state = (status, text = status) => h('span.state.' + (['passing', 'critical'].includes(status) ? status : 'warning'), text);
+export const clock = time => h('time', new Date(time).toLocaleString('sv')); // Swedish dates are ISO 8601.
+export const count = (number, noun) => `${number.toLocaleString('en')} ${noun}${number === 1 ? '' : 's'}`;
+export const holderOf = session => session.Name || session.ID;
+
+export function table(heads, rows) {
+  if (!rows.length) return h('p', h('small', settings.ACLs ? 'None that this token may see.' : 'None.'));
+  return h(heads.length > 3 ? 'table.wide' : 'table',
+    h('thead', h('tr', heads.map(head => h('th', { scope: 'col' }, head)))),
+    h('tbody', rows.map(row => h('tr', row.map((cell, at) => h('td', { 'data-head': heads[at] }, h('div', cell)))))));
+}
+
+export function groupBy(items, keyOf) {
+  const groups = new Map();
+  for (const item of items) {
+    if (!groups.has(keyOf(item))) groups.set(keyOf(item), []);
+    groups.get(keyOf(item)).push(item);
+  }
+  return groups;
+}
+
+/** The value of a key; null if it is no text. */
+export function textOf(entry) {
+  try {
+    const bytes = Uint8Array.from(atob(entry.Value ?? ''), letter => letter.charCodeAt(0));
+    return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(bytes);
+  } catch {
+    return null;
+  }
+}
+
+// --- requests ---
+
+let skewMs = 0;
+/** The time by the servers' clock, which the journal has. */
+export const now = () => Date.now() + skewMs;
+
+/** Asks /v1/`path`. What is not found is an empty list; other failures are thrown. */
+export async function ask(path, options) {
+  const token = sessionStorage.getItem('token');
+  const answer = await fetch('/v1/' + path, { cache: 'no-store', headers: token ? { 'X-Consul-Token': token } : {}, ...options });
+  const text = await answer.text();
+  const skew = Date.parse(answer.headers.get('Date')) + 500 - Date.now();
+  skewMs = Math.abs(skew) > 2000 ? skew : 0;
+  if (!answer.ok && answer.status !== 404) throw Object.assign(new Error(text), { status: answer.status });
+  return {
+    // Flags have 64 bits, more than a number here.
+    data: answer.ok ? JSON.parse(text.replace(/"Flags":(\d+)/g, '"Flags":"$1"')) : [],
+    index: answer.headers.get('X-Consul-Index'),
+    leaderless: answer.headers.get('X-Consul-KnownLeader') === 'false',
+  };
+}
+
+const sleep = ms => new Promise(done => setTimeout(done, ms));
+
+/** One view, from the link that leads to it until the next one. */
+export class View {
+  #troubles = new Map();
+  #requests = new AbortController();
+  #limit = ROWS;
+  #closed = false;
+  #paint = () => {};
+
+  constructor(root, name, query) {
+    Object.assign(this, { root, name, query });
+  }
+
+  /** A browser has six connections to a host for all its tabs: a hidden one gives its own back. */
+  interrupt() {
+    this.#requests.abort();
+    this.#requests = new AbortController();
+  }
+
+  close() {
+    this.#closed = true;
+    this.interrupt();
+  }
+
+  #report(source, trouble) {
+    const text = [...this.#troubles.set(source, trouble).values()].find(Boolean) ?? '';
+    const line = document.getElementById('trouble');
+    if (!this.#closed && line.textContent !== text) line.textContent = text;
+  }
+
+  /** Calls `take` with the answer to `source`, and again after each change. A function gives the path each time. */
+  async follow(source, take) {
+    for (let index = 0; !this.#closed; await sleep(index ? PAUSE_MS : 2 * PAUSE_MS)) {
+      if (document.hidden) continue;
+      const path = typeof source === 'function' ? source() : source;
+      const signal = AbortSignal.any([this.#requests.signal, AbortSignal.timeout(index ? 45000 : 15000)]);
+      try {
+        // Stale, because the page is needed most when there is no leader.
+        const answer = await ask(`${path}${path.includes('?') ? '&' : '?'}stale&wait=30s&index=${index}`, { signal });
+        index = answer.leaderless ? 0 : answer.index ?? 0;
+        this.#report(source, answer.leaderless && 'The servers have no leader. This is the last state that one of them knows.');
+        take(answer.data);
+      } catch (error) {
+        index = 0;
+        if (error.name === 'AbortError') continue;
+        if (error.status === 403) {
+          this.#report(source, `${error.message} for /v1/${path.split('?')[0]}. Enter a token that may read it.`);
+          return take(null);
+        }
+        this.#report(source, `Not up to date, trying again: ${error.message}`);
+      }
+    }
+  }
+
+  /** Shows what `draw` makes of the answers to `sources`, as long as the view lasts. A refused one is null. */
+  live(sources, draw) {
+    const place = this.root.appendChild(h('div', h('p', 'Loading…')));
+    const answers = sources.map(() => undefined);
+    this.#paint = () => answers.includes(undefined) || patch(place, h('div', draw(...answers)));
+    sources.forEach((source, at) => this.follow(source.path ?? source, data => {
+      answers[at] = source.take ? source.take(data) : data;
+      this.#paint();
+    }));
+  }
+
+  /** Draws again each second, for what shows the passing of time. */
+  async tick() {
+    for (; !this.#closed; await sleep(1000)) if (!document.hidden) this.#paint();
+  }
+
+  /** Puts a choice into the address, so that a link to the view shows the same. */
+  remember(name, value) {
+    this.query.set(name, value);
+    history.replaceState(null, '', location.hash.split('?')[0] + '?' + this.query);
+    this.#paint();
+  }
+
+  search(...more) {
+    const oninput = event => this.remember('q', event.target.value);
+    this.root.append(h('div.tools', h('input', { type: 'search', 'aria-label': 'Search', placeholder: 'Search (press /)', value: this.query.get('q'), oninput }), more));
+  }
+
+  /** Draws the first of the items whose text has all words of the search. */
+  found(items, textOfItem, draw) {
+    const words = (this.query.get('q') ?? '').toLowerCase().split(' ');
+    const all = (items ?? []).filter(item => words.every(word => textOfItem(item).toLowerCase().includes(word)));
+    const onclick = () => {
+      this.#limit += ROWS;
+      this.#paint();
+    };
+    return [draw(all.slice(0, this.#limit)),
+      all.length > this.#limit && h('p', h('button', { onclick }, 'Show more'), ` ${this.#limit} of ${all.length.toLocaleString('en')}`)];
+  }
+}

@@ -1,0 +1,290 @@
+/* Endpoints that Consul does not have: the journal, its explanation, and the servers' vitals
+ * (docs/journal.md). */
+
+#include "server/base/duration.h"
+#include "server/base/wall.h"
+#include "server/explain/explain.h"
+#include "server/v1/listing.h"
+#include "server/v1/v1.h"
+
+enum { JOURNAL_PIECE_ENTRIES = 4096 }; /* looked at in one go */
+
+struct journal_range {
+    uint64_t now_ms, since_ms, until_ms, after;
+};
+
+/* A time, or a duration before now. `*ms` stays if the parameter is missing. */
+static bool range_time(const struct http_request *request, const char *name, uint64_t now_ms,
+                       uint64_t *ms)
+{
+    const struct slice text = http_param_value(request, name);
+    struct errmsg err;
+    int64_t ns;
+
+    if (text.size > 0 && duration_parse(text, &ns, &err) && ns >= 0) {
+        *ms = (uint64_t)ns / 1000000 < now_ms ? now_ms - (uint64_t)ns / 1000000 : 0;
+        return true;
+    }
+    return text.size == 0 || wall_parse(text, ms);
+}
+
+static bool range_parse(const struct http_request *request, struct journal_range *out)
+{
+    const struct slice after = http_param_value(request, "after");
+    struct errmsg err;
+
+    *out = (struct journal_range){.now_ms = wall_now_ms(), .until_ms = UINT64_MAX};
+    const bool valid = range_time(request, "since", out->now_ms, &out->since_ms) &&
+                       range_time(request, "until", out->now_ms, &out->until_ms) &&
+                       (after.size == 0 || http_parse_u64(after, &out->after, &err));
+
+    if (out->since_ms < journal_horizon_ms(out->now_ms)) {
+        out->since_ms = journal_horizon_ms(out->now_ms);
+    }
+    return valid;
+}
+
+static void journal_read(struct http_request *request, struct http_read_spec spec)
+{
+    if (!range_parse(request, &(struct journal_range){0})) {
+        http_reply_error(request, 400,
+                         "since and until must be like 90m or 2026-01-31T12:00:00Z, and after the "
+                         "ID of an entry");
+        return;
+    }
+    spec.flags = HTTP_READ_INDEX_HEADERS;
+    listing_watch(&spec, STORE_TOPIC_JOURNAL);
+    http_read_start(request, &spec);
+}
+
+/* --- entries --- */
+
+/* Whether the caller may learn of a key that it has not named. */
+static bool may_list(const struct http_request *request, struct slice key)
+{
+    return caller_may(&request->caller, RESOURCE_KEY, key,
+                      v1_of(request)->config->acl.key_list ? ACCESS_LIST : ACCESS_READ);
+}
+
+static bool journal_matches(const struct http_request *request, const struct journal_entry *entry)
+{
+    static const struct {
+        const char *name;
+        enum journal_field field;
+    } filters[] = {{"key", JOURNAL_KEY},
+                   {"session", JOURNAL_SESSION},
+                   {"node", JOURNAL_NODE},
+                   {"service", JOURNAL_SERVICE}};
+
+    for (size_t i = 0; i < sizeof(filters) / sizeof(filters[0]); i++) {
+        const struct slice name = http_param_value(request, filters[i].name);
+
+        if (name.size > 0 && !explain_is_about(entry, filters[i].field, name)) {
+            return false;
+        }
+    }
+    if (entry->text[JOURNAL_KEY].size > 0 && http_param_value(request, "key").size == 0 &&
+        !may_list(request, entry->text[JOURNAL_KEY])) {
+        return false;
+    }
+    return slice_starts_with(entry->text[JOURNAL_KEY], http_param_value(request, "prefix")) &&
+           slice_starts_with(slice_from_text(journal_kind_names[entry->kind]),
+                             http_param_value(request, "kind"));
+}
+
+/* Appends the item that a record is, if it is wanted, and raises the piece's index by it. */
+typedef int (*table_item)(const struct http_request *request, struct store_txn *txn,
+                          struct slice key, struct slice value, struct buffer *item,
+                          uint64_t *index);
+
+/* Lists a table from the key in piece->last on. piece->name is empty until an item was listed. */
+static int table_piece(const struct http_request *request, struct store_txn *txn,
+                       struct http_piece *piece, enum store_table table, table_item put)
+{
+    struct buffer unwanted = {0}, item = {0};
+    struct buffer *out = piece->out != NULL ? piece->out : &unwanted;
+    const size_t full = out->size + HTTP_PIECE_BYTES;
+    struct store_scan scan;
+    struct slice key, value;
+    int rc = store_scan_from(&scan, txn, table, SLICE_EMPTY, buffer_slice(&piece->last));
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    buffer_append_text(out, piece->begun ? "" : "[");
+    piece->begun = true;
+    for (int i = 0; rc == STORE_OK && (rc = store_scan_next(&scan, &key, &value)) == STORE_OK;
+         i++) {
+        if (i == JOURNAL_PIECE_ENTRIES || out->size >= full) {
+            buffer_clear(&piece->last);
+            buffer_append_slice(&piece->last, key);
+            break;
+        }
+        buffer_clear(&item);
+        rc = put(request, txn, key, value, &item, &piece->index);
+        if (item.size > 0) {
+            buffer_append_char(piece->name.size == 0 ? &piece->name : out, ',');
+            buffer_append_slice(out, buffer_slice(&item));
+        }
+        out->failed |= item.failed;
+    }
+    store_scan_end(&scan);
+    piece->done = rc == STORE_ENOTFOUND;
+    buffer_append_text(out, piece->done ? "]" : "");
+    buffer_deinit(&unwanted);
+    buffer_deinit(&item);
+    return piece->last.failed || piece->name.failed ? STORE_ENOMEM : piece->done ? STORE_OK : rc;
+}
+
+static int journal_item(const struct http_request *request, struct store_txn *txn, struct slice key,
+                        struct slice value, struct buffer *item, uint64_t *index)
+{
+    const struct journal_range *range = request->state;
+    struct journal_entry entry;
+
+    (void)txn;
+    if (!journal_record_decode(key, value, &entry)) {
+        return STORE_ECORRUPT;
+    }
+    if (entry.time_ms >= range->since_ms && entry.time_ms <= range->until_ms &&
+        journal_redact(&request->caller, &entry) && journal_matches(request, &entry)) {
+        explain_put_entry(item, &entry);
+        *index = entry.index > *index ? entry.index : *index;
+    }
+    return STORE_OK;
+}
+
+static int journal_piece(struct http_request *request, struct store_txn *txn,
+                         struct http_piece *piece)
+{
+    struct journal_range range;
+    uint64_t key;
+
+    (void)range_parse(request, &range); /* journal_read has checked it. */
+    if (!piece->begun) {
+        buffer_append_slice(&piece->last, journal_key_behind(range.after, range.since_ms, &key));
+    }
+    request->state = &range;
+    const int rc = table_piece(request, txn, piece, STORE_JOURNAL, journal_item);
+
+    request->state = NULL;
+    return rc;
+}
+
+static void journal_list(struct http_request *request)
+{
+    journal_read(request, (struct http_read_spec){.piece = journal_piece});
+}
+
+/* --- explanations --- */
+
+/* One piece; as a listing it takes turns with the loop's other work. */
+static int explain_piece(struct http_request *request, struct store_txn *txn,
+                         struct http_piece *piece)
+{
+    const char subject = request->path.data[strlen("/v1/operator/explain/")];
+    struct replica_freshness freshness;
+    struct journal_range range;
+
+    replica_freshness(v1_of(request)->replica, &freshness);
+    (void)range_parse(request, &range); /* journal_read has checked it. */
+    const struct explain_question question = {.subject = subject == 'k'   ? JOURNAL_KEY
+                                                         : subject == 'n' ? JOURNAL_NODE
+                                                                          : JOURNAL_SERVICE,
+                                              .name = request->rest,
+                                              .caller = &request->caller,
+                                              .since_ms = range.since_ms,
+                                              .now_ms = range.now_ms,
+                                              .known_leader = freshness.known_leader};
+
+    piece->done = true;
+    return explain(txn, &question, piece->out, &piece->index);
+}
+
+static void journal_explain(struct http_request *request)
+{
+    if (http_check_named(request, 0, "Missing name")) {
+        journal_read(request, (struct http_read_spec){.piece = explain_piece});
+    }
+}
+
+/* --- for the page --- */
+
+static void journal_vitals(struct http_request *request)
+{
+    struct replica_vitals all[REPLICA_HEALTH_MAX];
+    const size_t count = replica_vitals(v1_of(request)->replica, all, REPLICA_HEALTH_MAX);
+    struct buffer out = {0};
+
+    json_open(&out, '[');
+    for (const struct replica_vitals *one = all; one < all + count; one++) {
+        json_open(&out, '{');
+        json_member_text(&out, "Name", one->peer.name);
+        json_member_text(&out, "Address", one->peer.address);
+        json_member_bool(&out, "Leader", one->peer.leader);
+        json_member_bool(&out, "Voter", one->peer.voter);
+        json_member_bool(&out, "Heard", one->heard);
+        json_member_text(&out, "Version", one->condition.version);
+        json_member_u64(&out, "AppliedIndex", one->condition.applied_index);
+        json_member_u64(&out, "SyncMicroseconds", one->condition.sync_us);
+        json_member_u64(&out, "StateBytes", one->condition.state_bytes);
+        json_member_u64(&out, "DiskFreeBytes", one->condition.disk_free_bytes);
+        json_member_bool(&out, "ShortOfSpace", one->condition.short_of_space);
+        json_member_bool(&out, "DiskStalled", one->condition.disk_stalled);
+        buffer_append_char(&out, '}');
+    }
+    buffer_append_char(&out, ']');
+    http_reply_json(request, buffer_slice(&out));
+    buffer_deinit(&out);
+}
+
+static int locks_item(const struct http_request *request, struct store_txn *txn, struct slice key,
+                      struct slice value, struct buffer *item, uint64_t *index)
+{
+    struct kv_entry entry;
+    const int rc = kv_get(txn, slice_from(key.data + UUID_BYTES, key.size - UUID_BYTES), &entry);
+
+    (void)value;
+    (void)index;
+    if (rc == STORE_OK && may_list(request, entry.key)) {
+        v1_put_kv_entry(item, &entry);
+    }
+    return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+}
+
+static int locks_piece(struct http_request *request, struct store_txn *txn,
+                       struct http_piece *piece)
+{
+    const int rc = kv_index(txn, &piece->index);
+
+    return rc != STORE_OK ? rc : table_piece(request, txn, piece, STORE_SESSION_KEY, locks_item);
+}
+
+/* The keys that sessions hold, without a scan of all keys. */
+static void journal_locks(struct http_request *request)
+{
+    struct http_read_spec spec = {.flags = HTTP_READ_INDEX_HEADERS, .piece = locks_piece};
+
+    listing_watch(&spec, STORE_TOPIC_KV);
+    http_read_start(request, &spec);
+}
+
+static void journal_writable(struct http_request *request)
+{
+    http_reply_json(request, caller_may(&request->caller, RESOURCE_KEY, request->rest, ACCESS_WRITE)
+                                 ? SLICE_LITERAL("true")
+                                 : SLICE_LITERAL("false"));
+}
+
+#define GET HTTP_METHOD_GET, "OPTIONS,GET"
+
+const struct http_route v1_routes_journal[] = {
+    {"/v1/operator/journal", GET, RESOURCE_OPERATOR, HTTP_JUDGE_NAMES, .handler = journal_list},
+    {"/v1/operator/explain/key/", GET, RESOURCE_KEY, .handler = journal_explain},
+    {"/v1/operator/explain/node/", GET, RESOURCE_NODE, .handler = journal_explain},
+    {"/v1/operator/explain/service/", GET, RESOURCE_SERVICE, .handler = journal_explain},
+    {"/v1/operator/vitals", GET, RESOURCE_OPERATOR, .handler = journal_vitals},
+    {"/v1/internal/ui/locks", GET, RESOURCE_KEY, HTTP_JUDGE_NAMES, .handler = journal_locks},
+    {"/v1/internal/ui/writable/", GET, RESOURCE_KEY, .handler = journal_writable},
+    {.path = NULL},
+};

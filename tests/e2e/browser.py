@@ -1,0 +1,61 @@
+"""Debian's Chromium, headless, on the page of a server or an agent."""
+import contextlib
+import os
+
+from selenium import webdriver
+from selenium.common.exceptions import WebDriverException
+from selenium.webdriver.chrome.service import Service
+from selenium.webdriver.common.by import By
+
+from cluster import HTTP_PORT, ROOT, wait_for
+
+
+class Browser(webdriver.Chrome):
+    def __init__(self, member):
+        options = webdriver.ChromeOptions()
+        for argument in ("headless=new", "no-sandbox", "disable-gpu", "disable-dev-shm-usage", "no-proxy-server", "hide-scrollbars",
+                         "host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE " + member.address):
+            options.add_argument("--" + argument)
+        options.set_capability("goog:loggingPrefs", {"browser": "SEVERE"})
+        options.ignore_local_proxy_environment_variables()
+        super().__init__(service=Service("/usr/bin/chromedriver"), options=options)
+        self.home = "http://%s:%d/" % (member.address, HTTP_PORT)
+        self.screen(1200, 800)
+        self.get(self.home)
+
+    def screen(self, width, height, scheme="light"):
+        self.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False})
+        self.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": [{"name": "prefers-color-scheme", "value": scheme}]})
+
+    def texts(self, selector):
+        return self.execute_script("return [...document.querySelectorAll(arguments[0])].map(one => one.value || one.innerText)", selector)
+
+    def sees(self, text, selector="body"):
+        try:
+            wait_for("%r in %s" % (text, selector), lambda: any(text in one for one in self.texts(selector)), 90)
+        except AssertionError:
+            print(self.texts("body")[0][:3000], self.get_log("browser"))
+            raise
+
+    def click(self, text="", selector="a, button"):
+        """The first such element that has the text, as soon as there is one."""
+        def done():
+            with contextlib.suppress(WebDriverException, StopIteration, IndexError):
+                at = next(at for at, one in enumerate(self.texts(selector)) if text in one)
+                self.find_elements(By.CSS_SELECTOR, selector)[at].click()
+                return True
+            return False
+        wait_for("a click on %r" % text, done, 90)
+
+    def type(self, *keys):
+        webdriver.ActionChains(self).send_keys(*keys).perform()
+
+    def picture(self, name):
+        """`RECORD=1` writes the pictures of docs/ui.md anew."""
+        assert self.execute_script("return document.documentElement.scrollWidth <= innerWidth")
+        if os.environ.get("RECORD"):
+            self.save_screenshot(os.path.join(ROOT, "docs", "images", "ui-%s.png" % name))
+
+    def faults(self):
+        """Exceptions, and what the content policy has forbidden."""
+        return [line["message"] for line in self.get_log("browser") if line["source"] != "network"]

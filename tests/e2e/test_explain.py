@@ -1,0 +1,182 @@
+"""Ten reasons for which real Patronis lose a lock or a night's sleep, and what `explain` and the page say of each.
+
+Hosts are network namespaces. One PostgreSQL cluster has two members and fails over; four others have one each, so that their
+misfortunes need not wait for each other."""
+import json
+import os
+import pathlib
+import signal
+import subprocess
+import types
+
+import pytest
+
+from browser import Browser
+from cluster import ROOT, Agent, wait_for
+from network import NetworkCluster, NetworkServer, inside
+from patroni_nodes import Node
+
+PAIR = "pg-ha-cluster"
+
+
+class Host(NetworkServer, Agent):
+    def __init__(self, owner, number):
+        super().__init__(owner, number)
+        self.name = "db-%d" % number
+
+
+class Database(Node):
+    def __init__(self, site, number, host, scope, checks):
+        super().__init__(types.SimpleNamespace(network="", dir=site.dir, port=5432), number, host)
+        self.address, self.scope, self.checks = host.address, scope, checks
+        self.key = "service/%s/leader" % scope
+
+    def config(self):
+        config = {**super().config(), "scope": self.scope}
+        config["consul"]["checks"] = self.checks
+        config["bootstrap"]["dcs"]["synchronous_mode"] = False
+        config["bootstrap"]["initdb"].append("no-sync")
+        config["bootstrap"]["pg_hba"] = ["host all,replication all 0.0.0.0/0 md5"]
+        return config
+
+    def start(self):
+        with inside(self.server.namespace):
+            super().start()
+
+    def leads(self):
+        return self.server.request("GET", "/v1/kv/%s?raw" % self.key)[2] == self.name.encode() and self.is_primary()
+
+    def signal(self, number):
+        for pid in subprocess.check_output(["ip", "netns", "pids", self.server.namespace]).split():
+            subprocess.run(["kill", "-%d" % number, pid], check=False)
+
+
+@pytest.fixture(name="site", scope="module")
+def build_site():
+    site = NetworkCluster(5)
+    site.extra = {"ui": True}
+    site.agents = [Host(site, number) for number in range(11, 16)]
+    site.databases = [Database(site, number + 1, host, scope, checks) for number, (host, (scope, checks)) in enumerate(zip(
+        site.agents + site.servers[-1:],
+        [(PAIR, []), (PAIR, []), ("orders", []), ("billing", ["serfHealth", "disk"]), ("reports", ["serfHealth"]), ("audit", ["serfHealth"])]))]
+    site.agents[3].extra = {"check": {"id": "disk", "name": "disk", "ttl": "1h", "status": "passing"}}
+    try:
+        site.start()
+        for agent in site.agents:
+            agent.start()
+        first, replica, *others = site.databases
+        for database in [first] + others:
+            database.start()
+        wait_for("primaries", lambda: all(database.leads() for database in [first] + others), 300)
+        replica.start()
+        yield site
+    finally:
+        for database in site.databases:
+            database.kill()
+        site.close(True)  # pytest shows the logs only if a test has failed.
+
+
+def explained(site, cause, *subject):
+    """Waits for an event of this cause; returns all its words."""
+    def found():
+        events = json.loads(site.live()[0].cli("explain", "-format=json", *subject).stdout)["Events"]
+        return next((event for event in reversed(events) if event["Cause"] == cause), None)
+    try:
+        event = wait_for(cause, found, 120)
+    finally:
+        printed = site.live()[0].cli("explain", *subject).stdout
+        print(printed)
+    assert event["Advice"] and event["Summary"] in " ".join(printed.split())
+    return " ".join([event["Summary"], *event["Evidence"]])
+
+
+def test_a_lock_deleted_by_hand_and_a_flapping_check(site):
+    database = site.databases[3]
+    assert database.server.cli("kv", "delete", database.key).returncode == 0
+    assert "came from 10.213.77.254, through the agent db-14" in explained(site, "deleted", database.key)
+    for verb in ("warn", "pass", "fail", "pass", "fail", "pass"):
+        if verb == "fail":
+            wait_for("the lock", database.leads, 120)
+        assert database.server.request("PUT", "/v1/agent/check/%s/disk?note=97%%25+full" % verb)[0] == 200
+        status = {"warn": "warning", "pass": "passing", "fail": "critical"}[verb]
+        wait_for(status, lambda: "disk" in [one["CheckID"] for one in database.server.get_json("/v1/health/state/" + status)], 60)
+    assert "critical through db-14: 97% full It has changed 6 times" in explained(site, "check-flapping", database.key)
+    wait_for("the lock", database.leads, 120)
+
+
+def test_a_switchover_and_a_killed_primary_as_the_page_shows_them(site):
+    first, second = site.databases[:2]
+    switchover = ["patronictl", "-c", os.path.join(site.dir, "pg1.yml"), "switchover", "--force", "--candidate", "pg2"]
+    with Browser(first.server) as page:
+        page.sees("can lose 2 servers")
+        page.click("Locks")
+        page.click(first.key)
+        page.sees("replica", "aside")
+        wait_for("a switchover", lambda: second.leads() or subprocess.run(switchover, capture_output=True, check=False) is None, 180)
+        assert "pg1 gave up" in explained(site, "switchover", first.key)
+        page.sees("Held by pg-ha-cluster-pg2 on db-12")
+        wait_for("a replica", lambda: first.server.get_json("/v1/health/service/%s?passing&tag=replica&filter=Node.Node==`db-11`" % PAIR), 180)
+        second.kill()
+        words = explained(site, "holder-stopped", first.key)
+        assert "from 10.213.77.12, through the agent db-12, to the server server-" in words and "refused" in words
+        page.sees("Held by pg-ha-cluster-pg1 on db-11")
+        page.click("Services")
+        page.click(PAIR)
+        page.sees("master.pg-ha-cluster.service.consul\n\t\n10.213.77.11", "tr")
+        page.picture("service")
+        page.click("Now")
+        page.sees(first.key)
+        page.picture("now")
+        page.click("Locks")
+        page.sees("pg-ha-cluster-pg2", ".band span")
+        page.picture("locks")
+        page.click(selector=".band a.lost")
+        page.sees("went on answering", "article[aria-current]")
+        page.picture("failover")
+        page.screen(390, 844, "dark")
+        page.refresh()  # The address alone leads there.
+        page.sees("The last renewal came", "article[aria-current]")
+        page.picture("phone")
+        assert not page.faults()
+    spans = first.server.get_json("/v1/operator/explain/key/" + first.key)["Spans"]
+    assert [span.get("Node") for span in spans] == ["db-11", None, "db-12", None, "db-11"]
+    assert all(one["To"] == other["From"] for one, other in zip(spans, spans[1:])) and spans[2]["Seconds"] >= 20
+    assert "turned critical" in first.server.cli("explain", "service", PAIR).stdout
+    if os.environ.get("RECORD"):
+        pathlib.Path(ROOT, "build", "explain.txt").write_text(first.server.cli("explain", first.key).stdout)
+
+
+def test_a_host_cut_off_an_agent_stopped_a_machine_paused_and_a_server_gone(site):
+    cut, stopped, paused, served = site.databases[2:]
+    stopped.server.stop()
+    assert "that it was told to stop" in explained(site, "agent-stopped", stopped.key)
+    site.cut(cut.server)
+    paused.signal(signal.SIGSTOP)
+    served.server.kill()
+    assert "got no answer from it" in explained(site, "server-gone", served.key)
+    served.server.start()
+    words = explained(site, "host-unreachable", cut.key)
+    assert "The last renewal came" in words or "No renewal had reached the leader" in words  # server-5 may have led.
+    explained(site, "host-unreachable", paused.key)  # Nobody can know better, until it says so itself.
+    paused.signal(signal.SIGCONT)
+    assert "reported that it had stood still" in explained(site, "machine-paused", paused.key)
+    explained(site, "machine-paused", "node", "db-15")
+    for database in site.databases[2:]:
+        database.kill()
+
+
+def test_the_raft_leader_gone_and_no_majority(site):
+    primary = next(database for database in site.databases[:2] if database.leads())
+    held = primary.server.get_json("/v1/operator/explain/key/" + primary.key)["Spans"][-1]
+    leader = site.wait_leader()
+    leader.kill()
+    wait_for("its name", lambda: leader.name + " had" in explained(site, "raft-leader-gone", primary.key), 60)
+    away = [leader] + site.live()[:2]
+    for server in away:
+        server.kill()
+    wait_for("the demotion", lambda: not primary.is_primary(), 120)
+    assert "NO LEADER" in site.live()[0].cli("explain", primary.key).stderr
+    for server in away:
+        server.start()
+    assert "heard 2 of 5 servers" in explained(site, "no-majority", primary.key)
+    assert site.wait_leader().get_json("/v1/operator/explain/key/" + primary.key)["Spans"][-1]["From"] == held["From"]

@@ -1,0 +1,211 @@
+"""The journal through the API, and the page in a browser. test_explain.py has both with Patroni."""
+import base64
+import concurrent.futures
+import gzip
+import json
+import os
+
+import pytest
+from selenium.webdriver.common.keys import Keys
+
+from browser import Browser
+from cluster import PATIENT, ROOT, Cluster, wait_for
+
+ACL = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": "root", "agent": "root"}}}
+
+
+@pytest.fixture(name="one")
+def start_one():
+    with Cluster(1, {**ACL, "ui_config": {"enabled": True}}) as cluster:
+        cluster.wait_members()
+        yield cluster.servers[0]
+
+
+def put(server, path, body=None, token=None):
+    status, _, text = server.request("PUT", "/v1/" + path, json.dumps(body or {}), token=token)
+    assert status == 200, text
+    return json.loads(text)
+
+
+def hold(server, key, **session):
+    session = put(server, "session/create", {"LockDelay": "0s", **session})["ID"]
+    assert server.put(key, "x", "?acquire=" + session)
+    return session
+
+
+def grant(server, name, rules):
+    put(server, "acl/policy", {"Name": name, "Rules": rules})
+    return put(server, "acl/token", {"Description": name, "Policies": [{"Name": name}]})["SecretID"]
+
+
+def journal(server, query="", token=None):
+    status, _, text = server.request("GET", "/v1/operator/journal?" + query, token=token)
+    assert status == 200, text
+    return json.loads(text)
+
+
+def told(server, query):
+    return [(entry["Kind"] + " " + entry.get("Cause", "")).strip() for entry in journal(server, query)]
+
+
+def test_each_way_to_lose_a_lock_is_told(one):
+    put(one, "catalog/register", {"Node": "n", "Address": "10.0.0.1", "Checks": [{"Name": name, "Status": "passing"} for name in "ab"]})
+    ways = [
+        ("lock-released", [], lambda key, id: one.put(key, "", "?release=" + id)),
+        ("lock-lost deleted", [], lambda key, id: one.request("DELETE", "/v1/kv/%s?recurse" % key)),
+        ("lock-lost deleted", [], lambda key, id: one.request("DELETE", "/v1/kv/%s?cas=%d" % (key, one.get_json("/v1/kv/" + key)[0]["ModifyIndex"]))),
+        ("lock-lost deleted", [], lambda key, id: put(one, "txn", [{"KV": {"Verb": "delete", "Key": key}}])),
+        ("lock-lost destroyed", [], lambda key, id: put(one, "session/destroy/" + id)),
+        ("lock-lost check-critical", ["a"], lambda key, id: put(one, "catalog/register", {"Node": "n", "SkipNodeUpdate": True, "Check": {"Name": "a"}})),
+        ("lock-lost check-removed", ["b"], lambda key, id: put(one, "catalog/deregister", {"Node": "n", "CheckID": "b"})),
+        ("lock-lost node-removed", [], lambda key, id: put(one, "catalog/deregister", {"Node": "n"})),
+    ]
+    for key, (expected, checks, lose) in zip("stuvwxyz", ways):
+        session = hold(one, key, Node="n", NodeChecks=checks)
+        undone = [{"KV": {"Verb": "delete", "Key": key}}, {"KV": {"Verb": "get", "Key": "missing"}}]
+        assert one.request("PUT", "/v1/txn", json.dumps(undone))[0] == 409
+        assert one.put(key, "again", "?acquire=" + session)
+        lose(key, session)
+        assert told(one, "key=" + key) == ["lock-acquired", expected]
+
+
+def test_a_waiter_is_told_once_for_each_reason(one):
+    first, second = hold(one, "k", LockDelay="60s"), hold(one, "other")
+    for _ in range(2):
+        assert not any(one.put("k", "", "?acquire=" + second) for _ in range(5))
+        put(one, "session/destroy/" + first)
+    assert told(one, "key=k&session=" + second) == ["lock-refused held", "lock-refused lock-delay"]
+
+
+def test_a_query_waits_for_what_passes_its_filter(one):
+    session = hold(one, "k")
+    entry, = journal(one, "key=k")
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        waiting = pool.submit(told, one, "key=k&after=%(ID)d&index=%(Index)d" % entry)
+        hold(one, "other")
+        assert not concurrent.futures.wait([waiting], 0.3).done
+        put(one, "session/destroy/" + session)
+        assert waiting.result(30) == ["lock-lost destroyed"]
+    assert journal(one, "key=k&since=%(Time)s&until=%(Time)s" % entry) == [entry]
+    assert told(one, "until=1h") == told(one, "node=nobody") == told(one, "after=18446744073709551615") == []
+    assert told(one, "service=CONSUL") == ["service-registered"]
+    assert one.request("GET", "/v1/operator/journal?since=yesterday")[0] == 400
+
+
+def test_it_tells_no_more_than_the_token_may_read(one):
+    hold(one, "open", Name="holder\x1b[2J\x9b")
+    hold(one, "secret")
+    hold(one, "open/" + "x" * 300)
+    carol = grant(one, "carol", 'key_prefix "open" { policy = "write" } session_prefix "" { policy = "read" }')
+    assert one.request("DELETE", "/v1/kv/open", token=carol)[0] == 200
+    seen = journal(one, token=carol)
+    assert {entry.get("Key") for entry in seen} == {None, "open"} and all("Session" in entry for entry in seen)
+    assert not {"Token", "Accessor", "Address"} & {name for entry in seen for name in entry}
+    assert not journal(one, token=grant(one, "keys", 'key_prefix "" { policy = "read" }'))
+    assert "403" in one.cli("explain", "secret", token=carol).stderr
+    printed = one.cli("explain", "open").stdout
+    assert "(carol)" in printed and carol not in printed and not set("\x1b\x9b") & set(printed)
+
+
+def test_a_busy_sender_is_muted_but_its_losses_are_told(one):
+    session, busy = hold(one, "k"), hold(one, "busy")
+    wait_for("the muting", lambda: [one.put("busy", "", "?%s=%s" % (verb, busy)) for verb in ("release", "acquire") * 200] and told(one, "kind=sender"), 120)
+    hold(one, "unseen")
+    put(one, "session/destroy/" + session)
+    assert told(one, "key=k")[-1] == "lock-lost destroyed" and not told(one, "key=unseen")
+    span, = one.get_json("/v1/operator/explain/key/unseen")["Spans"]
+    assert span["Current"] and "From" not in span
+
+
+def test_all_servers_have_it_and_a_restore_forgets_nothing():
+    with Cluster(3, {**PATIENT, "session_ttl_min": "1s"}) as cluster, Cluster(1) as other:
+        cluster.wait_members()
+        leader = cluster.wait_leader()
+        follower = next(server for server in cluster.servers if server is not leader)
+        put(follower, "session/renew/" + hold(leader, "k", TTL="2s"))
+        lost, = wait_for("the expiry", lambda: journal(leader, "kind=lock-lost"), 60)
+        assert (lost["Cause"], lost["Server"]) == ("ttl-expired", follower.name) and lost["Since"] < lost["Time"]
+        snapshot = leader.request("GET", "/v1/snapshot")[2]
+        hold(leader, "later")
+        for server in (leader, other.servers[0]):
+            assert server.request("PUT", "/v1/snapshot", snapshot)[0] == 200
+            assert told(server, "key=k") == ["lock-acquired", "lock-lost ttl-expired"] and told(server, "kind=state")
+        assert told(leader, "key=later") == ["lock-acquired"]
+        follower.kill()
+        os.remove(os.path.join(follower.data_dir, "state", "mark"))  # As after a power cut: the log is applied anew.
+        follower.start()
+        wait_for("equal journals", lambda: journal(follower, "stale") == journal(leader), 60)
+
+
+# --- the page ---
+
+def test_the_page_is_small_and_where_the_configuration_wants_it():
+    with Cluster(1, {"disable_journal": True}) as cluster:
+        agent = cluster.start_agent({"ui": True, "ui_content_path": "/a/b"})
+        assert cluster.servers[0].request("GET", "/ui/")[0] == 404
+        assert wait_for("the agent", lambda: agent.request("GET", "/"), 60)[1]["Location"] == agent.request("GET", "/a/b")[1]["Location"] == "/a/b/"
+        answers = [agent.request("GET", "/a/b/" + name) for name in os.listdir(os.path.join(ROOT, "server", "ui"))]
+        assert all(status == 200 and "default-src 'none'" in headers["Content-Security-Policy"] for status, headers, _ in answers)
+        assert sum(len(gzip.compress(body)) for _, _, body in answers) <= 150 * 1024
+        cluster.wait_members()
+        assert "journal is empty" in cluster.servers[0].cli("explain", "k").stdout
+
+
+def test_the_page_with_many_nodes_and_keys(one):
+    operations = [{"KV": {"Verb": "set", "Key": "many/%d" % n, "Value": "b2xk", "Flags": 2**63 - 1}} for n in range(10000)]
+    for n in range(300):
+        operations += [{"Node": {"Verb": "set", "Node": {"Node": "db-%d" % n, "Address": "10.0.0.1"}}}]
+        operations += [{"Check": {"Verb": "set", "Check": {"Node": "db-%d" % n, "CheckID": "c%d" % k, "Status": "passing"}}} for k in range(20)]
+    for at in range(0, len(operations), 64):
+        put(one, "txn", operations[at:at + 64])
+    assert len({entry["ID"] for entry in journal(one, "kind=check")}) == 6000  # in several pieces
+    hold(one, "many/9999%20%3F%23", Name="<b>bold</b>")
+    reader = grant(one, "reader", " ".join('%s_prefix "" { policy = "read" }' % kind for kind in ("key", "node", "session", "service")))
+    with Browser(one) as page:
+        def log_in(token):
+            page.find_element("id", "token").clear()
+            page.find_element("id", "token").send_keys(token, Keys.ENTER)
+
+        page.sees("Enter a token")
+        log_in(reader)
+        page.click("Nodes")
+        page.sees("100 of 301")
+        put(one, "catalog/register", {"Node": "db-299", "SkipNodeUpdate": True, "Check": {"Name": "c0", "Output": "<i>broken</i>"}})
+        page.click("db-299", "tr:first-child a")
+        page.sees("<i>broken</i>", "article")
+        page.click("Sessions")
+        page.click("<b>bold</b>")
+        page.sees("lock-acquired")
+        page.click("many/9999 ?#")
+        page.sees("Held by <b>bold</b>")
+        page.click("Keys")
+        page.sees("100 of 10,001")
+        page.type("/", "9999")
+        page.sees("<b>bold</b> on server-1")
+        page.type(Keys.TAB, Keys.ENTER)
+        page.sees("Read-only")
+        assert "Save" not in page.texts("main")[0]
+        log_in("root")
+        page.sees("Save")
+        page.click(selector="textarea")
+        page.type(" änew", Keys.TAB, Keys.ENTER)
+        page.sees("Saved.")
+        entry, = one.get_json("/v1/kv/many/9999")
+        assert (base64.b64decode(entry["Value"]).decode(), entry["Flags"]) == ("old änew", 2**63 - 1)
+        page.click(selector="textarea")
+        page.type(" mine")
+        one.put("many/9999", "theirs")
+        page.sees("Flags 0")
+        page.click("Save")
+        page.sees("changed meanwhile")
+        page.click("Discard")
+        page.sees("theirs", "textarea")
+        page.click("Delete")
+        page.switch_to.alert.accept()
+        page.sees("There is no such key")
+        one.kill()
+        page.sees("Not up to date")
+        one.start()
+        one.store("many/9999", "back")
+        page.sees("back", "textarea")
+        assert not page.faults()

@@ -1,0 +1,38 @@
+/* Entries of the journal as a backup may bring them: any kinds, times and texts in any order, each
+ * behind its u8 size. Whatever they are, their explanation is JSON. */
+
+#include <assert.h>
+
+#include "server/base/json.h"
+#include "server/explain/explain.h"
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
+{
+    static const enum journal_field subjects[] = {JOURNAL_KEY, JOURNAL_NODE, JOURNAL_SERVICE};
+    static struct store *store; /* Its transactions are aborted: it stays empty. */
+    struct reader it = reader_from(slice_from((const char *)data, size));
+    const struct explain_question question = {.subject = subjects[reader_u8(&it) % 3],
+                                              .name = SLICE_EMPTY,
+                                              .caller = &(struct caller){.unrestricted = true}};
+    struct journal_entry entry;
+    struct store_txn txn;
+    struct buffer out = {0};
+    int rc =
+        store != NULL ? 0 : store_open(&(struct store_options){0}, &store, &(bool){false}, NULL);
+
+    rc = rc != 0 ? rc : store_write_begin(store, &txn);
+    while (rc == 0 && journal_decode(reader_bytes(&it, reader_u8(&it)), &entry) &&
+           entry.kind != JOURNAL_EVIDENCE) {
+        rc = journal_append(&txn, &entry);
+    }
+    rc = rc != 0 ? rc : explain(&txn, &question, &out, &(uint64_t){0});
+    json_t *answer = json_loadb(out.data, out.size, JSON_ALLOW_NUL | JSON_DECODE_INT_AS_REAL, NULL);
+
+    assert(rc == 0 && answer != NULL);
+    json_decref(answer);
+    buffer_deinit(&out);
+    store_write_abort(&txn);
+    return 0;
+}

@@ -40,6 +40,7 @@ void dns_cache_flush(struct dns_cache *cache)
 {
     cache->generation++;
     cache->arena_used = 0;
+    cache->arena_dropped = 0;
     cache->slot_count = 0;
     cache->reverse = DNS_REVERSE_UNASKED;
 }
@@ -59,6 +60,26 @@ void dns_cache_free(struct dns_cache *cache)
     free(cache);
 }
 
+/* Only checks have changed: drops the instances of the services that they concern. So a check that
+ * flaps does not make all large services be read again. */
+static void cache_drop_changed(struct dns_cache *cache, struct store_txn *txn)
+{
+    for (struct dns_cache_slot *slot = cache->slots; slot < cache->slots + DNS_CACHE_SLOTS;
+         slot++) {
+        uint64_t index;
+
+        if (slot->generation == cache->generation && slot->instances != NULL &&
+            (catalog_index_service(txn, slot->service, &index) != 0 || index != slot->index)) {
+            slot->instances = NULL;
+            slot->healthy_count = 0;
+            cache->arena_dropped += slot->bytes;
+        }
+    }
+    if (cache->arena_dropped > cache->arena_used / 2 || cache->arena_used > DNS_CACHE_BYTES / 2) {
+        dns_cache_flush(cache);
+    }
+}
+
 void dns_cache_renew(struct dns_cache *cache, struct store_txn *txn)
 {
     uint64_t versions[DNS_CACHE_VERSIONS];
@@ -70,10 +91,12 @@ void dns_cache_renew(struct dns_cache *cache, struct store_txn *txn)
         memset(cache->versions, 0xff, sizeof(cache->versions)); /* no index is that high */
         return;
     }
-    if (memcmp(versions, cache->versions, sizeof(versions)) != 0) {
+    if (versions[0] != cache->versions[0] || versions[1] != cache->versions[1]) {
         dns_cache_flush(cache);
-        memcpy(cache->versions, versions, sizeof(versions));
+    } else if (versions[2] != cache->versions[2]) {
+        cache_drop_changed(cache, txn);
     }
+    memcpy(cache->versions, versions, sizeof(versions));
 }
 
 static size_t cache_index(const struct dns_cache *cache, uint32_t hash, struct slice service)
@@ -334,8 +357,9 @@ static void cache_fill(struct dns_cache *cache, struct dns_resolver *r, struct d
     struct dns_instance *list = dns_cache_take(cache, count * sizeof(*list));
     struct dns_instance **healthy = dns_cache_take(cache, count * sizeof(struct dns_instance *));
 
-    if (list == NULL || healthy == NULL || !cache_read(cache, r, slot, list) ||
-        !keep_ip_names(cache, r, list, count)) {
+    if (list == NULL || healthy == NULL ||
+        catalog_index_service(r->txn, slot->service, &slot->index) != 0 ||
+        !cache_read(cache, r, slot, list) || !keep_ip_names(cache, r, list, count)) {
         slot->refused = true;
         cache->arena_used = arena_used;
         return;
@@ -348,6 +372,7 @@ static void cache_fill(struct dns_cache *cache, struct dns_resolver *r, struct d
     }
     slot->instances = list;
     slot->healthy = healthy;
+    slot->bytes = cache->arena_used - arena_used;
 }
 
 /* The second question for a service, in one state of the catalog, makes its instances be kept:

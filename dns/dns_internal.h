@@ -194,6 +194,8 @@ struct dns_cache_slot {
     size_t instance_count;
     struct dns_instance **healthy; /* those of them that may be told */
     size_t healthy_count;
+    uint64_t index; /* of the service, when they were read */
+    size_t bytes;   /* that they take of the arena */
 };
 
 /* What an address is called: the first node that has it, or else the first service. */
@@ -208,6 +210,7 @@ struct dns_cache {
     uint64_t versions[DNS_CACHE_VERSIONS];
     size_t slot_count;
     size_t arena_used;
+    size_t arena_dropped; /* of that: instances that are kept no more */
     struct dns_cache_slot slots[DNS_CACHE_SLOTS];
     uint32_t keys[DNS_CACHE_KEYS]; /* while instances are compared: index + 1 */
     enum { DNS_REVERSE_UNASKED, DNS_REVERSE_ASKED, DNS_REVERSE_KEPT, DNS_REVERSE_REFUSED } reverse;

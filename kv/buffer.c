@@ -1,6 +1,7 @@
 #include "kv/buffer.h"
 
 #include <assert.h>
+#include <endian.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -135,15 +136,17 @@ struct slice buffer_slice(const struct buffer *buffer)
 
 /* Little-endian, byte by byte: neither the machine's order nor its alignment shows in what is
  * stored. */
-static void buffer_put_number(struct buffer *buffer, uint64_t value, size_t size)
+static inline void buffer_put_number(struct buffer *buffer, uint64_t value, size_t size)
 {
-    uint8_t bytes[sizeof(value)];
+    const uint64_t bytes = htole64(value);
 
-    assert(size <= sizeof(bytes));
-    for (size_t i = 0; i < size; i++) {
-        bytes[i] = (uint8_t)(value >> (8 * i));
+    if (!buffer->failed && buffer->capacity - buffer->size >= size) {
+        memcpy(buffer->data + buffer->size, &bytes,
+               size); /* One store, since `size` is constant. */
+        buffer->size += size;
+    } else {
+        buffer_append(buffer, &bytes, size);
     }
-    buffer_append(buffer, bytes, size);
 }
 
 void buffer_put_u8(struct buffer *buffer, uint8_t value)
@@ -199,15 +202,15 @@ struct slice reader_bytes(struct reader *reader, size_t size)
     return bytes;
 }
 
-static uint64_t reader_number(struct reader *reader, size_t size)
+static inline uint64_t reader_number(struct reader *reader, size_t size)
 {
     const struct slice bytes = reader_bytes(reader, size);
     uint64_t value = 0;
 
-    for (size_t i = 0; i < bytes.size; i++) {
-        value |= (uint64_t)(uint8_t)bytes.data[i] << (8 * i);
+    if (bytes.size == size) {
+        memcpy(&value, bytes.data, size);
     }
-    return value;
+    return le64toh(value);
 }
 
 uint8_t reader_u8(struct reader *reader)

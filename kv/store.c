@@ -11,6 +11,7 @@
 
 enum {
     STORE_FORMAT = 1,
+    STORE_SPARSE_FACTOR = 4, /* a file of so many times its data is compacted */
     STORE_MARK_BYTES_MAX = 512,
     STORE_BLOCK_BYTES = 512, /* of st_blocks */
     STORE_MEMORY_PATH_BYTES = 64,
@@ -26,6 +27,7 @@ enum {
 #define STORE_DISK_FULL_BYTES ((uint64_t)16 << 20)
 
 static const char STORE_DATA_NAME[] = "data.mdb";
+static const char STORE_COPY_NAME[] = "data.new";
 static const char STORE_LOCK_NAME[] = "lock.mdb";
 static const char STORE_MARK_NAME[] = "mark";
 static const char STORE_MARK_NEW_NAME[] = "mark.new";
@@ -370,6 +372,47 @@ static int store_open_tables(struct store *store)
     return mdb_txn_commit(txn);
 }
 
+static uint64_t store_disk_free_bytes(const struct store *store)
+{
+    struct statvfs fs;
+
+    return fstatvfs(store->dir_fd, &fs) == 0 ? (uint64_t)fs.f_bavail * fs.f_frsize : 0;
+}
+
+/* Where LMDB's next new page goes. */
+static uint64_t store_end_bytes(const struct store *store)
+{
+    MDB_envinfo info;
+
+    (void)mdb_env_info(store->env, &info); /* Fails only without an environment. */
+    return ((uint64_t)info.me_last_pgno + 1) * store->page_bytes;
+}
+
+/* LMDB uses free pages again, but never gives them back. So a file that is mostly free is replaced
+ * by a compact copy. True: it was, and must be opened again. */
+static bool store_compact(struct store *store)
+{
+    struct store_usage usage;
+
+    (void)unlinkat(store->dir_fd, STORE_COPY_NAME, 0); /* A crash may have left one. */
+    store_usage(store, &usage);
+    if (store_end_bytes(store) < STORE_AHEAD_BYTES + STORE_SPARSE_FACTOR * usage.used_bytes ||
+        store_disk_free_bytes(store) < STORE_AHEAD_BYTES + 2 * usage.used_bytes) {
+        return false;
+    }
+    const int fd =
+        openat(store->dir_fd, STORE_COPY_NAME, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
+    const bool replaced =
+        fd >= 0 && mdb_env_copyfd2(store->env, fd, MDB_CP_COMPACT) == 0 && fsync(fd) == 0 &&
+        renameat(store->dir_fd, STORE_COPY_NAME, store->dir_fd, STORE_DATA_NAME) == 0;
+
+    if (fd >= 0) {
+        (void)close(fd);
+        (void)unlinkat(store->dir_fd, STORE_COPY_NAME, 0);
+    }
+    return replaced;
+}
+
 static int store_open_data(struct store *store)
 {
     int rc = store_open_env(store);
@@ -402,6 +445,11 @@ static int store_open_trusted(struct store *store, const char *boot_id, bool *wi
             }
         }
         rc = store_open_data(store);
+        if (rc == 0 && store_compact(store)) {
+            mdb_env_close(store->env);
+            store->env = NULL;
+            rc = store_open_data(store);
+        }
         if (rc == 0) {
             *wiped = wipe;
             return STORE_OK;
@@ -514,22 +562,6 @@ uint64_t store_used_bytes(const struct store *store, MDB_txn *mdb_txn)
         }
     }
     return pages * store->page_bytes;
-}
-
-static uint64_t store_disk_free_bytes(const struct store *store)
-{
-    struct statvfs fs;
-
-    return fstatvfs(store->dir_fd, &fs) == 0 ? (uint64_t)fs.f_bavail * fs.f_frsize : 0;
-}
-
-/* Where LMDB's next new page goes. */
-static uint64_t store_end_bytes(const struct store *store)
-{
-    MDB_envinfo info;
-
-    (void)mdb_env_info(store->env, &info); /* Fails only without an environment. */
-    return ((uint64_t)info.me_last_pgno + 1) * store->page_bytes;
 }
 
 void store_allocate_ahead(struct store *store)

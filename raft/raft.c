@@ -159,6 +159,10 @@ int raft_new(const struct raft_options *options, const struct raft_state *state,
         goto fail;
     }
     raft->refuse_until_ms = now_ms + options->election_ms;
+    if (raft->term ==
+        0) { /* No lease outlasts the guard, and a new cluster has no leader to spare. */
+        raft->refuse_until_ms = now_ms + raft->options.lease_guard_ms;
+    }
     raft_first_election(raft);
     *out = raft;
     return RAFT_OK;
@@ -677,6 +681,9 @@ int raft_bootstrap(struct raft *raft, const struct raft_configuration *configura
     };
     raft_entry_append(raft, &entry);
     raft_first_election(raft);
+    if (raft->options.bootstrap_ms != 0 && !raft_is_alone(raft)) {
+        raft->election_due_ms = now_ms + raft->options.bootstrap_ms;
+    }
     raft_step_end(raft, update);
     update->leadership_changed = true;
     return RAFT_OK;

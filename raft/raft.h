@@ -142,7 +142,8 @@ struct raft_message {
     size_t entry_count; /* entries prev_index+1 .. prev_index+entry_count */
     /* Append and snapshot requests, append responses, TIMEOUT_NOW: which round of the leader this
      * is or answers; acknowledges leadership for the lease and ReadIndex even when the log does not
-     * match. */
+     * match. 0 in a request without entries: a notice of the commit index, which wants no answer.
+     */
     uint64_t round;
     /* Responses: vote granted, or append matched. */
     bool granted;
@@ -271,6 +272,9 @@ struct raft_options {
     /* Servers that lose the leader wait for up to this long, at random, before they stand for
      * election: some disk syncs. 0: election_ms / 20. */
     uint32_t lost_spread_ms;
+    /* From raft_bootstrap to the first election, for a host in whose cluster only one server calls
+     * that. 0: an election time-out. */
+    uint32_t bootstrap_ms;
     size_t append_bytes_max; /* payload of one append request */
     size_t inflight_max;     /* unacknowledged append requests to one follower */
     size_t uncommitted_max;  /* entries proposed and not committed, before RAFT_EBUSY */
@@ -307,7 +311,8 @@ struct raft;
 
 /* Returns owned; free with raft_free. `now_ms` starts the first election time-out; the first step
  * is due then, to learn the deadline. For election_ms from `now_ms` votes are refused: before it
- * stopped, this server may have promised as much to a leader that holds a lease. RAFT_ENOMEM;
+ * stopped, this server may have promised as much to a leader that holds a lease. A server without
+ * a term waits for lease_guard_ms only. RAFT_ENOMEM;
  * RAFT_EINVAL if `state` contradicts itself (e.g. its log ends before what is known committed). */
 int raft_new(const struct raft_options *options, const struct raft_state *state, uint64_t now_ms,
              struct raft **out);

@@ -174,7 +174,10 @@ void raft_append_request(struct raft *raft, const struct raft_event *event)
         assert(commit_index <= raft->log.last_index);
         raft->commit_index = commit_index;
     }
-    /* Entries are answered when they are durable, heartbeats at once. */
+    /* Entries are answered when they are durable, heartbeats at once, notices not at all. */
+    if (event->entry_count == 0 && message->round == 0) {
+        return;
+    }
     if (event->entry_count == 0 || end_index <= raft->durable_index) {
         raft->ack_due = true;
     } else if (raft_match_index(raft) > raft->acked_index) {
@@ -540,6 +543,9 @@ void raft_replication_flush(struct raft *raft)
         }
         if (!peer->sent && (raft->broadcast_due || tell_commit)) {
             raft_peer_send(raft, peer, peer->next_index - 1);
+            if (!raft->broadcast_due) {
+                raft->messages[raft->message_count - 1].round = 0; /* A notice. */
+            }
         }
         peer->sent = false;
     }

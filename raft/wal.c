@@ -471,9 +471,21 @@ int wal_write(struct wal *wal, const struct wal_write *write)
     atomic_fetch_add(&wal->shared.pending_bytes, bytes);
     (void)pthread_mutex_lock(&wal->shared.lock);
     wal_chunk_list_push(&wal->shared.queue, chunk);
-    (void)pthread_cond_signal(&wal->shared.wake);
     (void)pthread_mutex_unlock(&wal->shared.lock);
+    wal->corked = true;
+    if (!write->corked) {
+        wal_uncork(wal);
+    }
     return WAL_OK;
+}
+
+void wal_uncork(struct wal *wal)
+{
+    if (wal->corked) {
+        wal->corked = false;
+        /* Without the lock: else the writer would wake only to wait for it. */
+        (void)pthread_cond_signal(&wal->shared.wake);
+    }
 }
 
 /* --- reading --- */
@@ -567,7 +579,9 @@ int wal_entry(struct wal *wal, raft_index index, struct raft_entry *out)
     char message[WAL_ERROR_BYTES_MAX];
 
     assert(wal->magic == WAL_MAGIC);
-    (void)wal_collect(wal); /* Reads go on after a failure. */
+    if (wal->window.bytes > wal->options.cache_bytes) { /* Else it is not worth the lock. */
+        (void)wal_collect(wal);                         /* Reads go on after a failure. */
+    }
     if (index < wal->first || index > wal->last) {
         return WAL_ENOTFOUND;
     }

@@ -86,6 +86,7 @@ struct wal_write {
     raft_index truncate_from;
     const struct raft_entry *entries; /* borrowed for the call: payloads are copied */
     size_t entry_count;
+    bool corked; /* more may follow at once: the writer may sleep on until wal_uncork */
 };
 
 /* Queues the write for the writer thread and makes its entries readable at once. Never waits for
@@ -93,6 +94,8 @@ struct wal_write {
  * `truncate_from` must not be below the first index: asserted, since the core answers for it.
  * WAL_ENOMEM, WAL_EINVAL: nothing was queued. After on_failed: WAL_EIO. */
 int wal_write(struct wal *wal, const struct wal_write *write);
+/* Wakes the writer for the corked writes, so that they share one sync. */
+void wal_uncork(struct wal *wal);
 
 /* Reads one entry, from memory or from disk. `*out` (with its payload) is valid until the next call
  * of any wal function. WAL_ENOTFOUND, WAL_EIO, WAL_ECORRUPT; WAL_EAGAIN: not for an entry of the

@@ -329,6 +329,7 @@ struct wal {
     size_t run_count;
     size_t run_capacity;
     uint64_t sequence; /* of the last write */
+    bool corked;       /* the writer was not woken for it */
     uint64_t cut_bytes;
     struct raft_configuration *configurations; /* two, for raft_state */
     int read_fd;                               /* of segment read_id; -1: none */

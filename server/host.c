@@ -30,6 +30,7 @@ struct host_life {
     uint64_t watchdog_ms;     /* how often it looks */
     uint64_t watchdog_due_ms; /* by uv_hrtime, not the loop's cached clock */
     uint64_t pulse_ms;        /* when the service manager is told next that the loop runs */
+    uint64_t trim_ms;         /* when free memory is given back next */
     uint64_t stall_ms_max;    /* longest stall so far */
     uint64_t settled_ms;      /* when what the start alone has needed is dropped; 0: it was */
     int lock_fd;              /* data_dir/.lock, held while we run; -1 in -dev */
@@ -356,6 +357,11 @@ static void host_on_watchdog(uv_timer_t *handle)
     if (now_ms >= life->pulse_ms) {
         life->pulse_ms = now_ms + process_pulse();
     }
+    if (now_ms >= life->trim_ms) {
+        life->trim_ms = now_ms + HOST_SETTLED_MS;
+        process_tame_allocator(true);
+        process_trim();
+    }
     if (life->settled_ms != 0 && now_ms >= life->settled_ms) {
         life->settled_ms = 0;
         process_drop_start();
@@ -478,7 +484,7 @@ int host_run(struct host *host, const struct host_role *role, void *owner, struc
     host->owner = owner;
     host->config = config;
     log_level_set(config->reloadable.log_level);
-    process_tame_allocator();
+    process_tame_allocator(false);
     process_reset_signals();
     activation_begin();
     host->open_files_before = process_raise_open_files();

@@ -29,6 +29,7 @@
 enum {
     PROCESS_STOP_MS_MAX = 10 * 1000,     /* for the parts of a server to stop: a disk may hang */
     PROCESS_MAPPED_BYTES_MIN = 1 << 20,  /* what is as large is mapped, and unmapped when freed */
+    PROCESS_TABLE_BYTES_MIN = 1 << 14,   /* the same while the process starts */
     PROCESS_TRIMMED_BYTES_MIN = 1 << 19, /* free at the heap's end: is given back */
     PROCESS_ARENAS_MAX = 2,              /* the loop's, and one for all other threads */
     PROCESS_OPEN_FILES_WARN = 4096 /* fewer are too few for the connections that are allowed */
@@ -38,12 +39,24 @@ enum {
 
 /* glibc raises both bounds to the largest block that was ever freed, and gives each thread a heap
  * of its own: after one long listing or snapshot in each of them, tens of MiB would stay. */
-void process_tame_allocator(void)
+void process_tame_allocator(bool started)
 {
 #ifdef __GLIBC__
-    (void)mallopt(M_MMAP_THRESHOLD, PROCESS_MAPPED_BYTES_MIN); /* Else it is as it was. */
+    /* The tables that the start allocates are mostly never used. Mapped, they are not even zeroed.
+     */
+    (void)mallopt(M_MMAP_THRESHOLD, started ? PROCESS_MAPPED_BYTES_MIN : PROCESS_TABLE_BYTES_MIN);
     (void)mallopt(M_TRIM_THRESHOLD, PROCESS_TRIMMED_BYTES_MIN);
     (void)mallopt(M_ARENA_MAX, PROCESS_ARENAS_MAX);
+    (void)mallopt(M_TOP_PAD, started ? PROCESS_TRIMMED_BYTES_MIN / 4 : 0);
+#else
+    (void)started;
+#endif
+}
+
+void process_trim(void)
+{
+#ifdef __GLIBC__
+    (void)malloc_trim(0);
 #endif
 }
 
@@ -420,7 +433,7 @@ int process_mark_folder(const char *dir, struct errmsg *err)
     (void)snprintf(path, sizeof(path), "%s/raft", dir);
     if (access(path, F_OK) == 0) {
         log_write(LOG_WARN, "agent",
-                  "data_dir is of an earlier version. Once a server of this one has led, the only "
+                  "data_dir is of an earlier version. Once all servers run this one, the only "
                   "way back is a snapshot from before: version=%s see=docs/changes.md",
                   PROCONSUL_VERSION);
     }

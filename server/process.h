@@ -10,8 +10,10 @@
 #include "kv/errmsg.h"
 #include "kv/uuid.h"
 
-/* Has glibc give back what a long listing or snapshot took. */
-void process_tame_allocator(void);
+/* Has glibc give back what a long listing or snapshot took. Before the start, and after it. */
+void process_tame_allocator(bool started);
+/* Gives the free pages amid the heap back to the system: a burst leaves many. */
+void process_trim(void);
 /* Drops the pages of program and libraries that only the start has needed: what is used again is
  * read from the page cache. Halves what an idle agent occupies. */
 void process_drop_start(void);

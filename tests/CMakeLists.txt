@@ -79,6 +79,8 @@ add_test(NAME gossip_halves COMMAND gossip_sim cut 50 25 60 1)
 # Benchmarks of one layer: tests/bench/bench_<layer>.c; built so that they don't rot, run by hand.
 add_executable(bench_wal bench/bench_wal.c)
 target_link_libraries(bench_wal PRIVATE raft)
+add_executable(bench_echo bench/bench_echo.c)
+add_executable(bench_clients bench/bench_clients.c)
 
 if(PROCONSUL_FUZZ)
   file(GLOB FUZZ_TARGETS CONFIGURE_DEPENDS fuzz/fuzz_*.c)

@@ -133,7 +133,10 @@ static bool route_redirect_slash(struct http_request *request, const struct http
 
     const struct http_server *http = request->conn->http;
 
-    if (route == http->options.routes[0] || !route_lacks_slash(http, request->path)) {
+    /* No endpoint lies below the first one, and a path that is an endpoint lacks nothing. */
+    if (route == http->options.routes[0] ||
+        (route != NULL && strlen(route->path) == request->path.size) ||
+        !route_lacks_slash(http, request->path)) {
         return false;
     }
     buffer_append_slice(&path, request->path);

@@ -19,6 +19,8 @@ struct peer {
     struct link *link;
     char address[96];
     bool mistaken; /* another server answers there, which was logged */
+
+    uint64_t due_ns; /* when what is queued must be written; 0: nothing is queued */
 };
 
 struct peers {
@@ -300,29 +302,48 @@ bool peers_knows_cluster_ids(const struct peers *peers, raft_id id)
     return peers_is_up(peers, id) && link_peer(peers_find(peers, id)->link)->has_cluster_id;
 }
 
+bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slice payload,
+                      uint64_t due_ns)
+{
+    struct peer *peer = peers_find(peers, to);
+
+    if (peer == NULL || peer->link == NULL || !link_send(peer->link, type, payload)) {
+        return false;
+    }
+
+    peer->due_ns = peer->due_ns != 0 && peer->due_ns < due_ns ? peer->due_ns : due_ns;
+    return true;
+}
+
 bool peers_send(struct peers *peers, raft_id to, uint8_t type, struct slice payload)
 {
-    const struct peer *peer = peers_find(peers, to);
-
-    return peer != NULL && peer->link != NULL && link_send(peer->link, type, payload);
+    return peers_send_paced(peers, to, type, payload, PEERS_AT_ONCE);
 }
 
 void peers_send_all(struct peers *peers, uint8_t type, struct slice payload)
 {
     for (size_t i = 0; i < peers->count; i++) {
-        if (peers->peers[i].link != NULL) {
-            (void)link_send(peers->peers[i].link, type, payload); /* False: not connected. */
-        }
+        (void)peers_send(peers, peers->peers[i].id, type, payload); /* False: not connected. */
     }
 }
 
-void peers_flush(struct peers *peers)
+uint64_t peers_flush(struct peers *peers, uint64_t now_ns)
 {
-    for (size_t i = 0; i < peers->count; i++) {
-        if (peers->peers[i].link != NULL) {
-            link_flush(peers->peers[i].link);
+    uint64_t next_ns = UINT64_MAX;
+
+    /* First to those for whom somebody waits. */
+    for (int paced = 0; paced < 2; paced++) {
+        for (struct peer *peer = peers->peers; peer < peers->peers + peers->count; peer++) {
+            if (peer->due_ns != 0 && peer->due_ns <= (paced ? now_ns : PEERS_AT_ONCE)) {
+                peer->due_ns = 0;
+
+                link_flush(peer->link);
+            } else if (paced && peer->due_ns != 0 && peer->due_ns < next_ns) {
+                next_ns = peer->due_ns;
+            }
         }
     }
+    return next_ns;
 }
 
 void peers_guard(struct peers *peers, const struct trust *trust)

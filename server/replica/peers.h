@@ -53,8 +53,13 @@ void peers_cluster_id(struct peers *peers, const struct uuid *id);
 bool peers_knows_cluster_ids(const struct peers *peers, raft_id id);
 /* To all that are connected. */
 void peers_send_all(struct peers *peers, uint8_t type, struct slice payload);
-/* Writes what was queued to anyone. */
-void peers_flush(struct peers *peers);
+enum { PEERS_AT_ONCE = 1 };
+/* As peers_send, but the frame may wait for others until `due_ns`. The order of frames stays. */
+bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slice payload,
+                      uint64_t due_ns);
+/* Writes what is due at `now_ns` (uv_hrtime). Returns when more will be; UINT64_MAX: nothing waits.
+ */
+uint64_t peers_flush(struct peers *peers, uint64_t now_ns);
 
 /* Before the first is dialled: how servers know each other, as for port_guard. */
 void peers_guard(struct peers *peers, const struct trust *trust);

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
+#include <unistd.h>
 
 #include "server/base/log.h"
 #include "server/base/random.h"
@@ -193,7 +194,8 @@ static void replica_send(struct replica *replica, const struct raft_message *mes
     }
     if (!out->failed) {
         replica_metrics_sent(replica, &sent);
-        (void)peers_send(replica->peers, sent.to, MESSAGE_RAFT, buffer_slice(out));
+        (void)peers_send_paced(replica->peers, sent.to, MESSAGE_RAFT, buffer_slice(out),
+                               replica_pace_due_ns(replica, &sent));
     }
 }
 
@@ -294,7 +296,8 @@ void replica_take(struct replica *replica, const struct raft_update *update)
                                         .reset_term = update->reset_term,
                                         .truncate_from = update->truncate_from,
                                         .entries = update->entries,
-                                        .entry_count = update->entry_count};
+                                        .entry_count = update->entry_count,
+                                        .corked = true /* until the turn */};
         const int rc = wal_write(replica->wal, &write);
 
         if (rc != WAL_OK) {
@@ -394,7 +397,8 @@ static void replica_turn(struct replica *replica)
     replica_read_turn(replica);
     replica_session_turn(replica);
     /* Send before applying: the other servers need not wait for that. */
-    peers_flush(replica->peers);
+    (void)peers_flush(replica->peers, uv_hrtime());
+    wal_uncork(replica->wal);
     replica_apply(replica);
     if (now_ms - replica->last_sweep_ms >= REPLICA_SWEEP_MS) {
         replica->last_sweep_ms = now_ms;
@@ -415,7 +419,8 @@ static void replica_turn(struct replica *replica)
     replica_session_expire(replica, now_ms);
     replica_session_reap(replica);
     replica_snapshot_turn(replica, now_ms);
-    peers_flush(replica->peers);
+    replica_pace_flush(replica);
+    wal_uncork(replica->wal);
     replica_hand_over_check(replica, now_ms);
     replica_schedule(replica);
     replica->in_turn = false;
@@ -442,6 +447,8 @@ static void replica_on_raft(struct replica *replica, raft_id from, struct slice 
     }
     if (message.type == RAFT_TIMEOUT_NOW) {
         replica->journal.cause = JOURNAL_HANDED_OVER;
+    } else if (message.type == RAFT_APPEND_RESPONSE) {
+        replica_pace_answered(replica, &message);
     }
     event.message = &message;
     event.entries = replica->entries;
@@ -606,7 +613,7 @@ static int replica_open_handles(struct replica *replica, struct errmsg *err)
     replica->check->data = replica;
     replica->idle->data = replica;
     replica->timer->data = replica;
-    return 0;
+    return replica_pace_open(replica, err);
 }
 
 static void replica_init_lists(struct replica *replica)
@@ -707,6 +714,10 @@ static void replica_close_handles(struct replica *replica)
         return;
     }
     uv_close((uv_handle_t *)replica->durable_async, replica_on_closed);
+    if (replica->pace.poll != NULL) {
+        uv_close((uv_handle_t *)replica->pace.poll, replica_on_closed);
+        (void)close(replica->pace.fd);
+    }
     uv_close((uv_handle_t *)replica->check, replica_on_closed);
     uv_close((uv_handle_t *)replica->idle, replica_on_closed);
     uv_close((uv_handle_t *)replica->timer, replica_on_closed);

@@ -29,7 +29,7 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
                                struct buffer *answers, raft_index *reached)
 {
     struct command_observer observer = replica_observer_template;
-    uint64_t since_ns = uv_hrtime();
+    struct replica_run run = {0};
     size_t records = 0;
     size_t bytes = 0;
 
@@ -54,6 +54,7 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
                 break; /* Too much for one turn. If it is the first command, a worker applies it. */
             }
             observer.answers = result == &ignored ? NULL : answers;
+            replica_metrics_applying(replica, &run, command);
             rc = command_apply(txn, entry.term, index, command, &observer, result);
             if (rc == COMMAND_EUNKNOWN) {
                 replica_apply_unknown(index, result);
@@ -61,7 +62,6 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
             if (rc != STORE_OK) {
                 return rc;
             }
-            replica_metrics_applied(replica, command, &since_ns);
         }
         replica->applied_term = entry.term;
         *reached = index;
@@ -70,6 +70,7 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
             break;
         }
     }
+    replica_metrics_applying(replica, &run, SLICE_EMPTY);
     return *reached == replica->applied_index
                ? STORE_OK
                : store_applied_set(txn, replica->applied_term, *reached);

@@ -33,7 +33,7 @@ enum {
     REPLICA_LOST_SPREAD_MS = 25, /* followers that lose the leader do not all stand at once */
     REPLICA_LINGER_MS = 200,     /* a leader that handed over goes on telling whom to ask */
     REPLICA_HAND_OVER_MS = 1000, /* a leader that stops waits for the next one */
-    REPLICA_LOG_CACHE_BYTES = 2 * 1024 * 1024, /* recent entries kept in memory for followers */
+    REPLICA_LOG_CACHE_BYTES = 256 * 1024, /* recent entries kept in memory for followers */
     REPLICA_APPEND_BYTES_MAX = 128 * 1024,
     REPLICA_INFLIGHT_MAX = 64, /* append requests on their way to one follower */
     REPLICA_UNCOMMITTED_MAX = 64 * 1024,
@@ -70,7 +70,8 @@ enum {
     REPLICA_SNAPSHOT_ASK_MS = 2000,      /* an unanswered question for a chunk is asked again */
     REPLICA_SNAPSHOT_RETRY_MS = 5000,    /* after one could not be received */
     REPLICA_SNAPSHOT_LOG_MS = 60 * 1000, /* between two log lines about that */
-    REPLICA_EXPIRIES_MAX = 64,           /* session ends proposed in one turn */
+    REPLICA_SNAPSHOT_PER_LOG = 4, /* a snapshot is at most so many times the log that it ends */
+    REPLICA_EXPIRIES_MAX = 256,   /* session ends under way: other writes queue behind them */
     REPLICA_TOKENS_MAX = 4096,
     REPLICA_OPERATE_BYTES_MAX = 1024,    /* of what an operator names */
     REPLICA_REQUESTS_MAX = 256,          /* of operators, at one time */
@@ -218,8 +219,14 @@ void replica_metrics_role(struct replica *replica, enum raft_role role);
 /* The core has taken the message in, since `start_ns` (uv_hrtime). */
 void replica_metrics_message(struct replica *replica, const struct raft_message *message,
                              uint64_t start_ns);
-/* A valid command was applied since `*since_ns`, which becomes now. */
-void replica_metrics_applied(struct replica *replica, struct slice command, uint64_t *since_ns);
+/* Commands of one kind in a row are timed together, with one look at the clock. */
+struct replica_run {
+    int metric;
+    uint64_t since_ns, count;
+};
+/* Before each command of a batch, and with an empty one after the last. `run` begins as zeros. */
+void replica_metrics_applying(struct replica *replica, struct replica_run *run,
+                              struct slice command);
 void replica_metrics_write(struct replica *replica, const struct replica_proposal *proposal);
 
 /* Syncs since the mean was last taken. */
@@ -291,6 +298,30 @@ struct replica_journal {
     uint64_t refused;    /* requests that found no leader since */
 };
 
+/* replica_pace.c. Only the speed depends on these. */
+struct replica_paced {
+    raft_index match_index; /* of a follower's last answer, */
+    uint64_t round;
+    uint64_t order;           /* and its number among the answers of all */
+    raft_index told_index;    /* the commit index that it was sent */
+    raft_index awaited_index; /* the last entry that its own clients wait for */
+    uint64_t sent_ns;         /* of its last message */
+};
+struct replica_pace {
+    int fd;              /* a timerfd */
+    uv_poll_t *poll;     /* NULL: there is none */
+    uint64_t armed_ns;   /* 0: it is not */
+    size_t flying;       /* writes that were proposed, and not all applied yet */
+    size_t waiting;      /* writes that waited in the last turn */
+    size_t expected;     /* writes, if all who were answered come back */
+    uint64_t since_ns;   /* the first of them waits */
+    uint64_t stirred_ns; /* when one last came, or a batch was answered */
+
+    bool busy; /* the last batch followed hard on the one before */
+    uint64_t answers;
+    struct replica_paced servers[RAFT_SERVERS_MAX]; /* in the configuration's order */
+};
+
 /* Commands that another server forwarded, waiting for the turn. */
 struct replica_remote_batch {
     raft_id from;
@@ -359,6 +390,7 @@ struct replica {
     uint64_t log_unread_log_ms; /* no entry that cannot be read is logged before */
     uint64_t sessions_held_ms;  /* since when no session is ended; 0: they are */
     struct replica_space space;
+    struct replica_pace pace;
     struct replica_journal journal;
     struct replica_standing standings[PEERS_MAX];
     size_t standing_count;
@@ -375,6 +407,7 @@ struct replica {
     TAILQ_HEAD(, replica_proposal) logged[REPLICA_BUCKETS];
     TAILQ_HEAD(, replica_proposal) completed;
     size_t queued_bytes;
+    size_t queued_count;
     uint64_t leader_changed_ms;
     size_t logged_count;
 
@@ -414,6 +447,7 @@ struct replica {
     uint64_t fetch_log_ms;   /* and no failed fetch is logged before */
 
     struct session_timers *timers;
+    size_t expiries;      /* proposed, and not answered yet */
     uint64_t timers_term; /* the term whose timers run; 0: none */
     bool
         start_pending; /* this server has just been elected: its LEADER_START is not proposed yet */
@@ -531,6 +565,19 @@ void replica_journal_servers_changed(struct replica *replica);
 /* Proposes the next note. */
 void replica_journal_turn(struct replica *replica);
 void replica_journal_sweep(struct replica *replica, uint64_t now_ms);
+
+/* replica_pace.c */
+int replica_pace_open(struct replica *replica, struct errmsg *err);
+/* At the end of a turn: writes to the peers what is due, and has a turn come when more is. */
+void replica_pace_flush(struct replica *replica);
+/* In each turn of a leader: whether so many waiting writes wait on. If not, the caller proposes
+ * them. */
+bool replica_pace_gathers(struct replica *replica, size_t waiting);
+void replica_pace_answered(struct replica *replica, const struct raft_message *answer);
+/* Clients of that follower wait for the entries up to `last`. */
+void replica_pace_forwarded(struct replica *replica, raft_id from, raft_index last);
+/* For peers_send_paced; once for each message. */
+uint64_t replica_pace_due_ns(struct replica *replica, const struct raft_message *message);
 
 /* replica_disk.c */
 void replica_disk_turn(struct replica *replica, uint64_t now_ms);

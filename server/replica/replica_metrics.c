@@ -214,7 +214,9 @@ static int replica_metrics_command(struct slice command)
 
     switch (command_type_of(command)) {
     case COMMAND_KV:
-        return (int)verbs[command_kv_verb_of(command)];
+        return command_kv_verb_of(command) <= COMMAND_KV_DELETE_PREFIX
+                   ? (int)verbs[command_kv_verb_of(command)]
+                   : -1;
     case COMMAND_SESSION_CREATE:
         return METRIC_FSM_SESSION_CREATE;
     case COMMAND_SESSION_DESTROY:
@@ -241,13 +243,22 @@ static int replica_metrics_command(struct slice command)
     return -1;
 }
 
-void replica_metrics_applied(struct replica *replica, struct slice command, uint64_t *since_ns)
+void replica_metrics_applying(struct replica *replica, struct replica_run *run,
+                              struct slice command)
 {
-    const uint64_t now_ns = uv_hrtime();
+    const int metric = replica_metrics_command(command_unwrap(command));
 
-    metrics_time_ns(replica->options.metrics, replica_metrics_command(command_unwrap(command)),
-                    now_ns - *since_ns);
-    *since_ns = now_ns;
+    if (metric != run->metric || run->count == 0) {
+        const uint64_t now_ns = uv_hrtime();
+
+        if (run->count > 0) {
+            metrics_samples(replica->options.metrics, run->metric,
+                            (double)(now_ns - run->since_ns) / 1e6 / (double)run->count,
+                            run->count);
+        }
+        *run = (struct replica_run){.metric = metric, .since_ns = now_ns};
+    }
+    run->count++;
 }
 
 /* A local client's write was applied: how long it took all in all. */

@@ -294,6 +294,9 @@ static int open_core(struct replica *replica, const struct raft_state *state, st
                                    .election_ms = REPLICA_ELECTION_MS * multiplier,
                                    .heartbeat_ms = REPLICA_HEARTBEAT_MS * multiplier,
                                    .lease_ms = REPLICA_LEASE_MS * multiplier,
+                                   /* By then the others' guards are over. */
+                                   .bootstrap_ms =
+                                       (REPLICA_LEASE_MS + REPLICA_LOST_SPREAD_MS) * multiplier,
                                    .lost_spread_ms = REPLICA_LOST_SPREAD_MS * multiplier,
                                    .append_bytes_max = REPLICA_APPEND_BYTES_MAX,
                                    .inflight_max = REPLICA_INFLIGHT_MAX,

@@ -35,10 +35,12 @@ static void session_on_ended(void *host, const struct uuid *id, struct slice cau
 /* From any thread. */
 static void session_on_mourned(const struct uuid *id, const struct command_obituary *was)
 {
+    const bool routine =
+        was->keys.size == 0 && slice_starts_with(was->cause, SLICE_LITERAL("destroyed"));
     char text[UUID_TEXT_BYTES + 1];
 
     uuid_format(id, text);
-    log_write(LOG_INFO, SESSION_LOG,
+    log_write(routine ? LOG_DEBUG : LOG_INFO, SESSION_LOG,
               "session ended: id=%s cause=\"%.*s\" node=%.*s keys=\"%.*s\" name=\"%.*s\"", text,
               (int)was->cause.size, was->cause.data, (int)was->node.size, was->node.data,
               (int)was->keys.size, was->keys.data, (int)was->name.size, was->name.data);
@@ -103,6 +105,7 @@ static void session_on_expiry_done(void *context, enum replica_error error,
         (void)session_timers_retry(replica->timers, &expiry->id,
                                    replica_now_ms(replica) + REPLICA_STALL_RETRY_MS);
     }
+    replica->expiries--;
     free(expiry);
 }
 
@@ -154,8 +157,8 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
     if (session_hold(replica, now_ms)) {
         return;
     }
-    for (int i = 0; i < REPLICA_EXPIRIES_MAX && session_timers_next_ms(replica->timers) <= now_ms;
-         i++) {
+    while (replica->expiries < REPLICA_EXPIRIES_MAX &&
+           session_timers_next_ms(replica->timers) <= now_ms) {
         struct session_renewal *last = session_timers_take_renewal(replica->timers);
         const struct journal_entry evidence = session_evidence(replica, last);
         struct session_expiry *expiry;
@@ -165,6 +168,7 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
         if (expiry == NULL) {
             replica_fatal("out of memory");
         }
+        replica->expiries++;
         expiry->replica = replica;
         expiry->id = id;
         expiry->start_ns = uv_hrtime();
@@ -182,7 +186,8 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
 uint64_t replica_session_next_ms(const struct replica *replica)
 {
     const uint64_t due_ms = replica->role == RAFT_LEADER && replica->timers_term == replica->term &&
-                                    !session_waits(replica)
+                                    !session_waits(replica) &&
+                                    replica->expiries < REPLICA_EXPIRIES_MAX
                                 ? session_timers_next_ms(replica->timers)
                                 : UINT64_MAX;
 

@@ -192,6 +192,11 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
     if (replica->applied_index < replica->newest.index + limits->snapshot_threshold) {
         return;
     }
+    /* A large state is not written again for the sake of a small log: else the cost of a write
+     * would grow with the state (Raft dissertation 5.1.2). */
+    if (wal_disk_bytes(replica->wal) < replica->newest.bytes / REPLICA_SNAPSHOT_PER_LOG) {
+        return;
+    }
     configuration = raft_configuration_at(replica->raft, replica->applied_index);
     if (configuration == NULL) {
         return; /* The configuration is changing: the next look takes the snapshot. */

@@ -53,6 +53,7 @@ void replica_propose(struct replica *replica, struct slice command, replica_prop
     memcpy(proposal->command, command.data, command.size);
     TAILQ_INSERT_TAIL(&replica->queued, proposal, entry);
     replica->queued_bytes += write_bytes(proposal);
+    replica->queued_count++;
     replica_wake(replica);
 }
 
@@ -70,6 +71,7 @@ static void write_unqueue(struct replica *replica, struct replica_proposal *prop
     assert(TAILQ_LAST(&replica->queued, replica_proposals) != proposal);
     assert(replica->queued_bytes >= write_bytes(proposal));
     replica->queued_bytes -= write_bytes(proposal);
+    replica->queued_count--;
 }
 
 static void write_requeue(struct replica *replica, struct replica_proposal *proposal)
@@ -77,6 +79,7 @@ static void write_requeue(struct replica *replica, struct replica_proposal *prop
     proposal->state = PROPOSAL_QUEUED;
     TAILQ_INSERT_TAIL(&replica->queued, proposal, entry);
     replica->queued_bytes += write_bytes(proposal);
+    replica->queued_count++;
 }
 
 static void write_logged(struct replica *replica, struct replica_proposal *proposal, uint64_t term,
@@ -323,6 +326,7 @@ static void write_accepted(struct replica *replica, const struct write_turn *tur
     for (size_t i = 0; i < turn->remote_taken; i++) {
         write_answer_remote(replica, &replica->remote[i], MESSAGE_OK, REPLICA_OK, term, index);
         index += replica->remote[i].count;
+        replica_pace_forwarded(replica, replica->remote[i].from, index - 1);
     }
     index = first + turn->local_at;
     for (size_t i = 0; i < turn->local_taken; i++) {
@@ -343,13 +347,17 @@ static void write_turn_leader(struct replica *replica)
     const uint64_t term = raft_term_now(replica->raft);
     int rc;
 
-    if (wal_pending_bytes(replica->wal) > REPLICA_PENDING_BYTES_MAX) {
+    size_t waiting = replica->queued_count + replica->start_pending;
+
+    for (size_t i = 0; i < replica->remote_count; i++) {
+        waiting += replica->remote[i].count;
+    }
+    if (replica_pace_gathers(replica, waiting) ||
+        wal_pending_bytes(replica->wal) > REPLICA_PENDING_BYTES_MAX) {
         return;
     }
     write_collect(replica, &turn);
-    if (turn.count == 0) {
-        return;
-    }
+    assert(turn.count > 0);
     event.entries = replica->batch;
     event.entry_count = turn.count;
     replica_step(replica, &event, &rc); /* Borrows the commands for the call. */
@@ -679,6 +687,7 @@ void replica_write_stop(struct replica *replica)
         proposal = TAILQ_FIRST(&replica->queued);
         TAILQ_REMOVE(&replica->queued, proposal, entry);
         replica->queued_bytes -= write_bytes(proposal);
+        replica->queued_count--;
         write_fail(proposal, REPLICA_ESTOPPED);
     }
     while (!TAILQ_EMPTY(&replica->sent)) {

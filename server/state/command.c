@@ -563,8 +563,8 @@ size_t command_records(struct store_txn *txn, struct slice bytes, size_t max)
     struct count count = {.txn = txn, .max = max};
     struct command command;
 
-    if (!command_decode(bytes, &command)) {
-        return 0;
+    if (command_news(bytes) == COMMAND_NO_NEWS || !command_decode(bytes, &command)) {
+        return 0; /* A plain write is not worth decoding twice. */
     }
     switch ((uint8_t)command.type) { /* Not by the enum: the others touch what they name alone. */
     case COMMAND_KV:

@@ -19,8 +19,9 @@ import time
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.insert(0, os.path.join(os.path.dirname(HERE), "e2e"))
-from cluster import DNS_PORT, HTTP_PORT, wait_for  # noqa: E402
+from cluster import DNS_PORT, HTTP_PORT, ROOT, wait_for  # noqa: E402
 
+TOOLS = os.path.join(ROOT, "build", "release", "tests")
 WARM_UP_S = 1
 TOOL_GRACE_S = 30  # what wrk and dnsperf may take beyond the time they were told
 VALUE_BYTES = 128
@@ -42,13 +43,8 @@ class LoadError(Exception):
 
 def cpu_seconds(processes):
     """User and system time of servers or agents since they started."""
-    ticks = 0
-    for one in processes:
-        with open("/proc/%d/stat" % one.process.pid, encoding="ascii", errors="replace") as file:
-            # The name in parentheses may hold anything; what follows it is fields 3 and up.
-            fields = file.read().rpartition(")")[2].split()
-        ticks += int(fields[11]) + int(fields[12])
-    return ticks / os.sysconf("SC_CLK_TCK")
+    # Linux's clock of a process's CPU time, as clock_getcpuclockid(3) numbers it: /proc counts hundredths of a second only.
+    return sum(time.clock_gettime(~one.process.pid << 3 | 2) for one in processes)
 
 
 class CpuClock:
@@ -149,7 +145,7 @@ def run_tool(command, seconds, environment=None):
 
 
 def wrk_once(server, operation, connections, threads, seconds):
-    path = "/v1/kv/bench/put/" if operation == "put" else "/v1/kv/bench/get"
+    path = "/v1/kv/bench/put/" if operation == "put" else "/v1/kv/bench/" + operation
     command = ["wrk", "-t", str(min(threads, connections)), "-c", str(connections),
                "-d", "%ds" % seconds, "--timeout", "10s", "-s", os.path.join(HERE, "load.lua"),
                "http://%s:%d%s" % (server.address, HTTP_PORT, path)]
@@ -172,11 +168,23 @@ def http_load(cluster, server, operation, connections, options):
         wait_for("the value to read",
                  lambda: server.request("GET", "/v1/kv/bench/get")[0] == 200, 10)
     wrk_once(server, operation, connections, options.threads, WARM_UP_S)
+    return wrk_rates(cluster, server, operation, connections, options)
+
+
+def wrk_rates(cluster, server, operation, connections, options):
     clock = CpuClock(cluster)
     result = wrk_once(server, operation, connections, options.threads, options.seconds)
     return rates(result["operations"], result["errors"], result["duration_us"] / 1e6, clock,
                  {"p50_ms": result["latency_us_p50"] / 1000,
                   "p99_ms": result["latency_us_p99"] / 1000})
+
+
+def client_rates(cluster, server, work, clients, seconds, count=10000, stride=1):
+    """The same by bench_clients.c."""
+    clock = CpuClock(cluster)
+    arguments = (server.address, HTTP_PORT, clients, int(seconds * 1000), work, count, stride)
+    done, took_us, median_us = map(int, run_tool([os.path.join(TOOLS, "bench_clients"), *map(str, arguments)], seconds).split())
+    return rates(done, 0, took_us / 1e6, clock, {"p50_ms": median_us / 1000})
 
 
 def rates(operations, errors, seconds, clock, more):
@@ -233,6 +241,10 @@ def dns_load(cluster, server, query_type, options):
     wait_for("an answer for " + DNS_NAMES[query_type],
              lambda: dns_answers(server, DNS_NAMES[query_type], query_type), 20)
     dnsperf_once(server, query_type, WARM_UP_S)
+    return dnsperf_rates(cluster, server, query_type, options)
+
+
+def dnsperf_rates(cluster, server, query_type, options):
     clock = CpuClock(cluster)
     result = dnsperf_once(server, query_type, options.seconds)
     return rates(result["operations"], result["errors"], result["duration_s"], clock,

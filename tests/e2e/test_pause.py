@@ -1,11 +1,14 @@
 """Servers that are stopped (SIGSTOP) for a while: no stale answer, no session ended for it."""
 import base64
+import itertools
 import json
+import os
 import signal
 import socket
+import subprocess
 import time
 
-from cluster import HTTP_PORT, Cluster, wait_for
+from cluster import HTTP_PORT, PATIENT, ROOT, Cluster, wait_for
 
 
 def ask_while_stopped(server, request):
@@ -90,3 +93,17 @@ def test_sessions_that_are_renewed_elsewhere_outlive_a_stopped_leader():
         for _ in range(5):
             assert other.get_json("/v1/session/info/" + session)
             time.sleep(1)
+
+
+def test_a_busy_leader_goes_on_without_any_two_followers():
+    """It hurries only to the two that answer first. Whichever these are, the others must take their place, and miss nothing."""
+    with Cluster(5, PATIENT) as cluster:
+        leader = cluster.wait_leader()
+        clients = [os.path.join(ROOT, "build", "release", "tests", "bench_clients"), leader.address, str(HTTP_PORT), "16", "200", "put", "100", "1"]
+        for pair in itertools.combinations([server for server in cluster.servers if server is not leader], 2):
+            for number in (signal.SIGSTOP, signal.SIGCONT):
+                for server in pair:
+                    server.process.send_signal(number)
+                subprocess.run(clients, timeout=60, check=True)
+                assert leader.get_json("/v1/kv/bench/put/0-1?consistent")
+        cluster.wait_equal()

@@ -41,9 +41,14 @@ def test_a_lock_is_held_all_the_way_up_and_back(former):
         switch(one, BINARY)
         said = one.log().rpartition("---- started")[2]
         assert said.index("the only way back is a snapshot") < said.index("log opened")
+        switch(leader, BINARY)
+        wait_for("a leader of this version", lambda: cluster.wait_leader() is not two or two.request("POST", "/v1/operator/raft/transfer-leader") is None, 60)
+        assert one.put("mixed", "", "?acquire=" + session) and one.get_json("/v1/operator/journal") == []
+        pathlib.Path(one.data_dir, "format").unlink()
         switch(one, former)
-        for server in (one, two, leader):
+        for server in (one, two):
             switch(server, BINARY)
+        wait_for("the journal", lambda: one.get_json("/v1/operator/journal"), 60)
         cluster.wait_members()
         cluster.wait_equal()
     with Cluster(1, binary=former) as cluster:

@@ -219,6 +219,32 @@ static void only_the_catalog_ends_it(void **state)
     dns_zone_free(zone);
 }
 
+static void a_check_ends_only_what_it_concerns(void **state)
+{
+    static const char *const services[] = {"s0", "s1", "s2", "s3"};
+    struct dns_zone *zone = dns_zone_new(&fixture.config);
+    struct dns_zone *other = dns_zone_new(&fixture.config);
+    unsigned spared = 0;
+
+    (void)state;
+    dns_cache_flush(kept->cache);
+    for (unsigned round = 0; round < 100; round++) {
+        const uint64_t generation = kept->cache->generation;
+
+        dns_fixture_register(&fixture, &(struct dns_fixture_entry){
+                                           .node = "flaps",
+                                           .address = "10.0.0.9",
+                                           .service = services[round % 4],
+                                           .check = round / 4 % 2 == 0 ? "passing" : "critical",
+                                           .node_check = below(9) == 0 ? "critical" : "passing"});
+        expect_equal_answers(zone, other);
+        spared += kept->cache->generation == generation;
+    }
+    assert_in_range(spared, 50, 99);
+    dns_zone_free(zone);
+    dns_zone_free(other);
+}
+
 /* A service of more instances than an answer looks at is kept, too, else every question about it
  * reads all of them from the store; which ones are looked at is as random as there. */
 static void large_services_are_kept(void **state)
@@ -405,6 +431,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(answers_are_the_same_with_and_without),
         cmocka_unit_test(only_the_catalog_ends_it),
+        cmocka_unit_test(a_check_ends_only_what_it_concerns),
         cmocka_unit_test(reverse_names_are_kept),
         cmocka_unit_test(large_services_are_kept),
         cmocka_unit_test(kept_names_behind_names_are_looked_at_within_a_bound),

@@ -879,6 +879,33 @@ static void every_error_has_its_text(void **state)
     assert_non_null(strstr(store_strerror(-99), "unknown"));
 }
 
+static void a_file_that_is_mostly_free_shrinks_at_the_next_open(void **state)
+{
+    static char large[2 * STORE_AHEAD_BYTES];
+    struct store_usage usage;
+    struct fixture fixture;
+    struct store_txn txn;
+
+    (void)state;
+    fixture_init(&fixture);
+    check_ok(store_write_begin(fixture.store, &txn));
+    check_ok(store_put(&txn, STORE_KV, text("large"), slice_from(large, sizeof(large))));
+    check_ok(store_write_commit(&txn));
+    check_ok(full_put(&fixture, 1, 1));
+    check_ok(store_write_begin(fixture.store, &txn));
+    check_ok(store_delete(&txn, STORE_KV, text("large")));
+    check_ok(store_write_commit(&txn));
+    for (int round = 0; round < 2; round++) {
+        store_close(fixture.store);
+        fixture_open(&fixture, FIXTURE_BOOT, 0);
+        store_usage(fixture.store, &usage);
+        assert_in_range(usage.file_bytes, 1, STORE_AHEAD_BYTES / 16);
+        assert_int_equal(full_count(&fixture), 1 + round);
+        check_ok(full_put(&fixture, 2, 1));
+    }
+    fixture_deinit(&fixture);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -894,6 +921,7 @@ int main(void)
         cmocka_unit_test(different_states_have_different_checksums),
         cmocka_unit_test(a_full_store_reads_and_can_be_emptied),
         cmocka_unit_test(a_lowered_limit_refuses_and_can_be_emptied),
+        cmocka_unit_test(a_file_that_is_mostly_free_shrinks_at_the_next_open),
         cmocka_unit_test(the_table_of_readers_has_its_blocks),
         cmocka_unit_test(a_full_store_takes_bookkeeping_only),
         cmocka_unit_test(a_failed_transaction_does_not_commit),

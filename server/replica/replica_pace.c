@@ -1,0 +1,209 @@
+/* When a busy leader sends, and to whom (docs/speed.md).
+ *
+ * A message costs its receiver a wake-up, a sync and a transaction, however little it holds. So the
+ * leader gathers writes while a batch is on its way, and hurries only to the followers that make
+ * its quorum. To Raft all this is a network with a little delay. A leader that is not busy delays
+ * nothing. */
+
+#include <stdlib.h>
+#include <sys/timerfd.h>
+#include <unistd.h>
+
+#include "server/replica/replica_internal.h"
+
+enum {
+    PACE_BATCH_US_MAX = 3000, /* for which a busy leader holds a write back, to batch it */
+    PACE_BATCH_WRITES = 256,  /* are not held back at all */
+    PACE_LULL_US = 200,       /* without a new write: the answered clients are not coming back */
+    PACE_NOTICE_US_MAX = 400, /* from a commit until a busy leader has sent it to all followers */
+    PACE_ENTRIES_US = 1000,   /* followers outside the quorum get entries so much later, */
+    PACE_ROUNDS_US = 5000,    /* and the rounds of consistent reads */
+};
+
+/* --- a timer that is finer than libuv's --- */
+
+static void pace_on_timer(uv_poll_t *poll, int status, int events)
+{
+    struct replica *replica = poll->data;
+    uint64_t expiries;
+
+    (void)status;
+    (void)events;
+    if (read(replica->pace.fd, &expiries, sizeof(expiries)) > 0) {
+        replica->pace.armed_ns = 0;
+        replica_wake(replica);
+    }
+}
+
+int replica_pace_open(struct replica *replica, struct errmsg *err)
+{
+    struct replica_pace *pace = &replica->pace;
+
+    pace->fd = timerfd_create(CLOCK_MONOTONIC, TFD_NONBLOCK | TFD_CLOEXEC);
+    if (pace->fd < 0) {
+        return errmsg_set_errno(err, STORE_EIO, "cannot make a timer");
+    }
+    pace->poll = malloc(sizeof(*pace->poll));
+    if (pace->poll == NULL || uv_poll_init(replica->options.loop, pace->poll, pace->fd) != 0) {
+        free(pace->poll);
+        pace->poll = NULL;
+        (void)close(pace->fd);
+        return errmsg_set(err, STORE_ENOMEM, "cannot set up the loop");
+    }
+    pace->poll->data = replica;
+    (void)uv_poll_start(pace->poll, UV_READABLE, pace_on_timer); /* Cannot fail after the init. */
+    return 0;
+}
+
+static uint64_t pace_after(uint64_t ns, uint32_t us)
+{
+    return ns + UINT64_C(1000) * us;
+}
+
+/* --- batches --- */
+
+/* Writes wait while a batch is on its way. Then they wait for the clients that it has answered, as
+ * long as those keep coming back. */
+static uint64_t pace_batch_due_ns(const struct replica_pace *pace)
+{
+    const uint64_t latest_ns = pace_after(pace->since_ns, PACE_BATCH_US_MAX);
+    const uint64_t lull_ns = pace_after(pace->stirred_ns, PACE_LULL_US);
+
+    if (pace->waiting >= PACE_BATCH_WRITES ||
+        (pace->flying == 0 && pace->waiting >= pace->expected)) {
+        return pace->since_ns;
+    }
+    return pace->flying > 0 || latest_ns < lull_ns ? latest_ns : lull_ns;
+}
+
+bool replica_pace_gathers(struct replica *replica, size_t waiting)
+{
+    struct replica_pace *pace = &replica->pace;
+    const uint64_t now_ns = uv_hrtime();
+
+    if (waiting > 0 && pace->waiting == 0) {
+        pace->since_ns = now_ns;
+        pace->busy = pace->flying > 0 || now_ns < pace_after(pace->stirred_ns, PACE_NOTICE_US_MAX);
+        pace->expected = pace->busy ? pace->expected : 0;
+    }
+    pace->stirred_ns = waiting > pace->waiting ? now_ns : pace->stirred_ns;
+    pace->waiting = waiting;
+    if (waiting == 0 || now_ns < pace_batch_due_ns(pace)) {
+        return true;
+    }
+    pace->flying += waiting;
+    pace->waiting = 0;
+    return false;
+}
+
+void replica_pace_flush(struct replica *replica)
+{
+    struct replica_pace *pace = &replica->pace;
+    const uint64_t now_ns = uv_hrtime();
+    uint64_t due_ns = peers_flush(replica->peers, now_ns);
+
+    if (replica->role != RAFT_LEADER) {
+        pace->flying = pace->waiting = 0;
+    } else if (pace->flying > 0 && replica->applied_index == raft_last_index(replica->raft)) {
+        pace->expected = pace->waiting + pace->flying;
+        pace->flying = 0;
+        pace->stirred_ns = now_ns;
+    }
+    if (pace->waiting > 0 && pace_batch_due_ns(pace) < due_ns) {
+        due_ns = pace_batch_due_ns(pace);
+    }
+    due_ns = due_ns == UINT64_MAX ? 0 : due_ns;
+    /* While writes come in, their time moves with each: a turn too early costs less than that. */
+    if (due_ns != pace->armed_ns &&
+        (pace->waiting == 0 || pace->armed_ns == 0 || due_ns < pace->armed_ns)) {
+        const struct itimerspec when = {
+            .it_value = {(time_t)(due_ns / 1000000000), (long)(due_ns % 1000000000)}};
+
+        pace->armed_ns = due_ns;
+        (void)timerfd_settime(pace->fd, TFD_TIMER_ABSTIME, &when, NULL); /* A valid time. */
+    }
+}
+
+/* --- followers --- */
+
+static struct replica_paced *pace_of(struct replica *replica, raft_id id)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        if (configuration->servers[i].id == id) {
+            return &replica->pace.servers[i];
+        }
+    }
+    return NULL;
+}
+
+void replica_pace_answered(struct replica *replica, const struct raft_message *answer)
+{
+    struct replica_paced *server = pace_of(replica, answer->from);
+
+    if (server != NULL) {
+        server->match_index = answer->granted ? answer->match_index : 0;
+        server->round = answer->round;
+        server->order = ++replica->pace.answers;
+    }
+}
+
+void replica_pace_forwarded(struct replica *replica, raft_id from, raft_index last)
+{
+    struct replica_paced *server = pace_of(replica, from);
+
+    if (server != NULL) {
+        server->awaited_index = last;
+    }
+}
+
+static bool pace_is_ahead(const struct replica_paced *a, const struct replica_paced *b)
+{
+    if (a->match_index != b->match_index) {
+        return a->match_index > b->match_index;
+    }
+    return a->round != b->round ? a->round > b->round : a->order < b->order;
+}
+
+/* Whether the follower is among the fastest voters, who are a quorum with the leader. One that
+ * falls behind loses its place with the next answer of another. */
+static bool pace_is_needed(const struct replica *replica, const struct replica_paced *follower)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    size_t voters = 0, ahead = 0;
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        const struct raft_server *server = &configuration->servers[i];
+
+        voters += server->voter;
+        ahead += server->voter &&
+                 (server->id == replica->id || pace_is_ahead(&replica->pace.servers[i], follower));
+    }
+    return ahead <= voters / 2;
+}
+
+uint64_t replica_pace_due_ns(struct replica *replica, const struct raft_message *message)
+{
+    struct replica_paced *follower =
+        message->type == RAFT_APPEND_REQUEST ? pace_of(replica, message->to) : NULL;
+
+    if (follower == NULL) {
+        return PEERS_AT_ONCE;
+    }
+    const struct replica_paced before = *follower;
+    const bool commits = before.told_index < message->commit_index;
+
+    follower->told_index = message->commit_index;
+    follower->sent_ns = uv_hrtime();
+    if (before.told_index < before.awaited_index ||
+        (message->round != 0 && pace_is_needed(replica, follower))) {
+        return PEERS_AT_ONCE;
+    }
+    if (!commits && message->entry_count == 0) {
+        return pace_after(before.sent_ns, PACE_ROUNDS_US);
+    }
+    return replica->pace.busy
+               ? pace_after(follower->sent_ns, commits ? PACE_NOTICE_US_MAX : PACE_ENTRIES_US)
+               : PEERS_AT_ONCE;
+}

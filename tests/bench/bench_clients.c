@@ -1,0 +1,138 @@
+/* HTTP clients that each ask again as soon as they have an answer. They take a third of the CPU of
+ * wrk with a script, which on a small machine takes as much as the leader.
+ *   bench_clients ADDRESS PORT CLIENTS MILLISECONDS WORK COUNT STRIDE
+ * WORK is put, get or flap, of COUNT keys or nodes, STRIDE apart from one request to the next; or
+ * locks, a lock's life: session, acquire, renew, release, destroy. Prints how many were completed,
+ * in how many microseconds, and the median request's. Any refusal ends it with status 1. */
+
+#include <arpa/inet.h>
+#include <err.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <time.h>
+#include <unistd.h>
+
+enum step { CREATE, ACQUIRE, RENEW, RELEASE, DESTROY, STEPS };
+enum { CLIENTS_MAX = 1024, ID_BYTES = 36, LATENCY_US_MAX = 100000 };
+
+struct client {
+    int fd;
+    enum step step;
+    long asked_us;
+    char session[ID_BYTES + 1];
+};
+
+static char work; /* its first letter */
+static long count, stride, asked;
+static long latencies[LATENCY_US_MAX + 1];
+
+static long now_us(void)
+{
+    struct timespec now;
+
+    (void)clock_gettime(CLOCK_MONOTONIC, &now);
+    return now.tv_sec * 1000000 + now.tv_nsec / 1000;
+}
+
+static void client_ask(struct client *client)
+{
+    static const char *const verbs[] = {"create", "acquire", "renew/", "release", "destroy/"};
+    const long number = asked++ * stride % count;
+    char path[128] = "catalog/register", body[256] = "", request[512];
+
+    client->asked_us = now_us();
+    if (work == 'f') {
+        (void)snprintf(body, sizeof(body),
+                       "{\"Node\":\"n%ld\",\"SkipNodeUpdate\":true,\"Check\":{\"Name\":\"c\","
+                       "\"ServiceID\":\"db\",\"Status\":\"%s\"}}",
+                       number, asked / count % 2 ? "passing" : "critical");
+    } else if (work != 'l') {
+        (void)snprintf(path, sizeof(path), "kv/bench/put/0-%ld", number);
+        (void)snprintf(body, work == 'p' ? sizeof(body) : 1, "%0128ld", client->asked_us);
+    } else if (client->step == ACQUIRE || client->step == RELEASE) {
+        (void)snprintf(path, sizeof(path), "kv/bench/lock/%d?%s=%s", client->fd,
+                       verbs[client->step], client->session);
+    } else {
+        (void)snprintf(path, sizeof(path), "session/%s%s", verbs[client->step],
+                       client->step == CREATE ? "" : client->session);
+        strcpy(body, client->step == CREATE ? "{\"TTL\":\"30s\"}" : "");
+    }
+    const int size = snprintf(request, sizeof(request),
+                              "%s /v1/%s HTTP/1.1\r\nHost: bench\r\nContent-Length: %zu\r\n\r\n%s",
+                              work == 'g' ? "GET" : "PUT", path, strlen(body), body);
+
+    if (write(client->fd, request, (size_t)size) != size) {
+        err(1, "write");
+    }
+}
+
+/* On loopback so short an answer comes in one piece. True: the work is complete. */
+static bool client_hear(struct client *client)
+{
+    char answer[2048];
+    const ssize_t size = read(client->fd, answer, sizeof(answer) - 1);
+    const long took_us = now_us() - client->asked_us;
+
+    latencies[took_us < LATENCY_US_MAX ? took_us : LATENCY_US_MAX]++;
+    answer[size > 0 ? size : 0] = '\0';
+    const char *body = strstr(answer, "\r\n\r\n");
+
+    if (body == NULL || strncmp(answer, "HTTP/1.1 200", 12) != 0 || body[4] == 'f' ||
+        (work == 'l' && client->step == CREATE &&
+         sscanf(body, " {\"ID\":\"%36s", client->session) != 1)) {
+        errx(1, "refused: %s", answer);
+    }
+    client->step = work == 'l' ? (client->step + 1) % STEPS : CREATE;
+    return client->step == CREATE;
+}
+
+int main(int argc, char **argv)
+{
+    static struct client clients[CLIENTS_MAX];
+    struct epoll_event events[CLIENTS_MAX];
+    struct sockaddr_in address = {.sin_family = AF_INET};
+    const int poll = epoll_create1(0);
+    long completed = 0, median_us = 0;
+
+    if (argc != 8 || !inet_aton(argv[1], &address.sin_addr) || atoi(argv[3]) > CLIENTS_MAX) {
+        errx(2, "usage: bench_clients ADDRESS PORT CLIENTS MILLISECONDS WORK COUNT STRIDE");
+    }
+    const long began_us = now_us(), end_us = began_us + 1000 * atol(argv[4]);
+    int busy = atoi(argv[3]);
+
+    address.sin_port = htons((uint16_t)atoi(argv[2]));
+    work = argv[5][0];
+    count = atol(argv[6]);
+    stride = atol(argv[7]);
+    for (struct client *client = clients; client < clients + busy; client++) {
+        struct epoll_event event = {EPOLLIN, {.ptr = client}};
+
+        client->fd = socket(AF_INET, SOCK_STREAM, 0);
+        if (connect(client->fd, (struct sockaddr *)&address, sizeof(address)) != 0 ||
+            epoll_ctl(poll, EPOLL_CTL_ADD, client->fd, &event) != 0) {
+            err(1, "connect");
+        }
+        client_ask(client);
+    }
+    while (busy > 0) {
+        for (int i = 0, ready = epoll_wait(poll, events, CLIENTS_MAX, -1); i < ready; i++) {
+            struct client *client = events[i].data.ptr;
+            const bool complete = client_hear(client);
+
+            completed += complete;
+            if (complete && client->asked_us >= end_us) {
+                busy--;
+            } else {
+                client_ask(client);
+            }
+        }
+    }
+    for (long below = latencies[0]; below < asked / 2;) {
+        below += latencies[++median_us];
+    }
+    (void)printf("%ld %ld %ld\n", completed, now_us() - began_us, median_us);
+    return 0;
+}

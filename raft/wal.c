@@ -381,12 +381,21 @@ static struct wal_chunk *wal_write_encode(const struct wal *wal, const struct wa
     return chunk;
 }
 
+/* Drops durable entries up to `last` from memory, as long as it holds more than `bytes`. */
+static void wal_evict(struct wal *wal, raft_index last, size_t bytes)
+{
+    struct wal_window *window = &wal->window;
+
+    while (!wal->memory && window->count > 0 && window->bytes > bytes && window->first <= last &&
+           window->slots[window->first & (window->capacity - 1)].chunk->durable) {
+        wal_window_pop(window);
+    }
+}
+
 /* Takes back what the writer is done with, and keeps the window within its bound. False: the writer
  * has failed. */
 static bool wal_collect(struct wal *wal)
 {
-    struct wal_window *window = &wal->window;
-
     (void)pthread_mutex_lock(&wal->shared.lock);
     bool failed = wal->shared.failed;
     struct wal_chunk *chunk = wal->shared.done.head;
@@ -400,10 +409,7 @@ static bool wal_collect(struct wal *wal)
         }
         chunk = next;
     }
-    while (!wal->memory && window->count > 0 && window->bytes > wal->options.cache_bytes &&
-           window->slots[window->first & (window->capacity - 1)].chunk->durable) {
-        wal_window_pop(window);
-    }
+    wal_evict(wal, wal->last, wal->options.cache_bytes);
     return !failed;
 }
 
@@ -477,6 +483,12 @@ int wal_write(struct wal *wal, const struct wal_write *write)
         wal_uncork(wal);
     }
     return WAL_OK;
+}
+
+void wal_applied(struct wal *wal, raft_index index)
+{
+    (void)wal_collect(wal); /* The next write tells of a failure. */
+    wal_evict(wal, index, wal->options.cache_bytes / 16);
 }
 
 void wal_uncork(struct wal *wal)

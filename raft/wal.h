@@ -96,6 +96,8 @@ struct wal_write {
 int wal_write(struct wal *wal, const struct wal_write *write);
 /* Wakes the writer for the corked writes, so that they share one sync. */
 void wal_uncork(struct wal *wal);
+/* The entries up to `index` will hardly be read again: they keep a sixteenth of cache_bytes. */
+void wal_applied(struct wal *wal, raft_index index);
 
 /* Reads one entry, from memory or from disk. `*out` (with its payload) is valid until the next call
  * of any wal function. WAL_ENOTFOUND, WAL_EIO, WAL_ECORRUPT; WAL_EAGAIN: not for an entry of the

@@ -253,6 +253,7 @@ int host_reload(struct host *host, struct errmsg *err)
     host->config->services = config->services;
     host->config->checks = config->checks;
     host->config->reloadable = config->reloadable;
+    host->config->dns.only_passing = config->dns.only_passing; /* The page asks for it. */
     host_reload_http(host);
     host_watches_set(host, host->stopping ? NULL : config);
     config->services = services;

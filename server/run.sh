@@ -95,7 +95,7 @@ start_server() {
         join="$join -retry-join 127.0.0.$other"
     done
     # A session of its own, so that Ctrl-C reaches this script alone, which stops them in order.
-    setsid "$binary" agent -server -bootstrap-expect 5 -node "server-$1" -bind "127.0.0.$1" \
+    setsid "$binary" agent -server -ui -bootstrap-expect 5 -node "server-$1" -bind "127.0.0.$1" \
         -client "127.0.0.$1" -data-dir "$run/server-$1" $join >>"$run/server-$1.log" 2>&1 &
     eval "pid_$1=$! started_$1=$(date +%s)"
 }
@@ -148,6 +148,7 @@ cat <<TEXT
 
 ${leader%:*} leads. Try, in another terminal:
 
+  http://127.0.0.1:8500/ui/ in a browser
   curl http://127.0.0.1:8500/v1/status/peers
   curl -X PUT -d 'hello' http://127.0.0.2:8500/v1/kv/greeting
   curl http://127.0.0.3:8500/v1/kv/greeting?raw

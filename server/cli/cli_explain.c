@@ -117,7 +117,7 @@ static void print_answer(const json_t *answer, const char *subject, const char *
     if (json_object_get(answer, "JournalBegins") == NULL) {
         (void)printf("The journal is empty: disable_journal is set, or a server runs a version "
                      "without it.\n");
-    } else if (json_array_size(events) == 0) {
+    } else if (json_array_size(strcmp(subject, "key") == 0 ? spans : events) == 0) {
         (void)printf("The journal, which begins %s, has nothing of the %s %s in that time.\nIs the "
                      "name right, and may the token read sessions and nodes?\n",
                      local_time(answer, "JournalBegins", "%F %T", begins), subject, name);

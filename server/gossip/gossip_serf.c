@@ -93,6 +93,10 @@ void gossip_intend(struct gossip *gossip, enum message_type type, struct member 
     const uint64_t ltime = gossip->clock + (type == MESSAGE_JOIN);
     const struct message intent = {.ltime = ltime, .node = member->shown.name, .prune = prune};
 
+    if (type == MESSAGE_JOIN && gossip->leave != LEAVE_NONE) {
+        return; /* A join that ends now must not take the goodbye back: the others would see a
+                   failure. */
+    }
     (void)gossip_clock_see(&gossip->clock, intent.ltime);
     member->ltime = intent.ltime;
     if (type == MESSAGE_LEAVE && member != gossip->self) {

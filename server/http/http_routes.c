@@ -7,6 +7,17 @@
 
 #include "server/http/http_internal.h"
 
+/* How many bytes the endpoint's path and this one begin with in common. */
+static size_t route_common(const struct http_route *route, struct slice path)
+{
+    size_t size = 0;
+
+    while (size < path.size && route->path[size] != '\0' && route->path[size] == path.data[size]) {
+        size++;
+    }
+    return size;
+}
+
 /* NULL: there is no such endpoint. */
 const struct http_route *http_route_find(const struct http_server *http, struct slice path)
 {
@@ -19,13 +30,12 @@ const struct http_route *http_route_find(const struct http_server *http, struct 
     }
     for (; *tables != NULL; tables++) {
         for (const struct http_route *route = *tables; route->path != NULL; route++) {
-            const struct slice pattern = slice_from_text(route->path);
-            const bool prefix = pattern.data[pattern.size - 1] == '/';
+            const size_t size = route_common(route, path);
 
-            if (pattern.size > best_size &&
-                (prefix ? slice_starts_with(path, pattern) : slice_equal(path, pattern))) {
+            if (size > best_size && route->path[size] == '\0' &&
+                (size == path.size || route->path[size - 1] == '/')) {
                 best = route;
-                best_size = pattern.size;
+                best_size = size;
             }
         }
     }
@@ -80,13 +90,13 @@ static bool route_lacks_slash(const struct http_server *http, struct slice path)
 
     for (const struct http_route *const *table = http->options.routes; *table != NULL; table++) {
         for (const struct http_route *route = *table; route->path != NULL; route++) {
-            const struct slice pattern = slice_from_text(route->path);
-
-            if (slice_equal(path, pattern)) {
+            if (route_common(route, path) < path.size) {
+                continue;
+            }
+            if (route->path[path.size] == '\0') {
                 return false;
             }
-            found = found || (pattern.size == path.size + 1 && pattern.data[path.size] == '/' &&
-                              slice_starts_with(pattern, path));
+            found = found || strcmp(route->path + path.size, "/") == 0;
         }
     }
     return found;

@@ -166,6 +166,7 @@ void replica_apply(struct replica *replica)
         return;
     }
     replica->applied_index = reached;
+    wal_applied(replica->wal, reached);
     replica_apply_succeeded(replica);
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_FSM_APPLY, uv_hrtime() - start_ns);
     metrics_sample(replica->options.metrics, METRIC_RAFT_FSM_BATCH, (double)(reached - before));

@@ -33,7 +33,7 @@ enum {
     REPLICA_LOST_SPREAD_MS = 25, /* followers that lose the leader do not all stand at once */
     REPLICA_LINGER_MS = 200,     /* a leader that handed over goes on telling whom to ask */
     REPLICA_HAND_OVER_MS = 1000, /* a leader that stops waits for the next one */
-    REPLICA_LOG_CACHE_BYTES = 256 * 1024, /* recent entries kept in memory for followers */
+    REPLICA_LOG_CACHE_BYTES = 2 * 1024 * 1024, /* recent entries kept in memory for followers */
     REPLICA_APPEND_BYTES_MAX = 128 * 1024,
     REPLICA_INFLIGHT_MAX = 64, /* append requests on their way to one follower */
     REPLICA_UNCOMMITTED_MAX = 64 * 1024,

@@ -272,9 +272,9 @@ def test_an_agent_keeps_patronis_lock_for_a_minute_while_servers_die():
                     raise
             return wait_for(method, once, 60)[0]
 
-        assert call("Catalog.NodeServiceList", Node="db")["NodeServices"]["Node"] is None
-        call("Catalog.Register", Node="db", Address="10.0.0.1", Service={"Service": "pg", "Tags": ["master"]})
-        session = call("Session.Apply", Op="create", Session={"Node": "db", "TTL": "15s", "Behavior": "delete"})
+        assert call("Catalog.NodeServiceList", Node="host")["NodeServices"]["Node"] is None
+        call("Catalog.Register", Node="host", Address="10.0.0.1", Service={"Service": "pg", "Tags": ["master"]})
+        session = call("Session.Apply", Op="create", Session={"Node": "host", "TTL": "15s", "Behavior": "delete"})
         assert call("KVS.Apply", Op="lock", DirEnt={"Key": "pg/leader", "Session": session})
         deaths = 0
         while time.monotonic() < end or deaths < 4:

@@ -16,8 +16,8 @@
 
 #define UI_EMBED(name, ending, type)                                                               \
     extern const char ui_##name[] __attribute__((visibility("hidden")));                           \
-    __asm__(".pushsection .rodata\nui_" #name ": .incbin \"" UI_DIR "/" #name "." #ending          \
-            "\"\n.byte 0\n.popsection");
+    __asm__(".pushsection .rodata\n.globl ui_" #name "\nui_" #name ": .incbin \"" UI_DIR "/" #name \
+            "." #ending "\"\n.byte 0\n.popsection");
 UI_FILES(UI_EMBED)
 
 #define UI_ROW(name, ending, type) {#name "." #ending, "text/" type "; charset=utf-8", ui_##name},

@@ -113,9 +113,6 @@ def test_a_signal_right_behind_a_request_to_leave_does_not_cut_it_short():
         server = next(server for server in cluster.servers if server is not leader)
         assert server.request("PUT", "/v1/agent/leave")[0] == 200
         server.process.send_signal(signal.SIGTERM)
-        # Nor does a join that ends meanwhile, such as one of retry_join, make the departure a failure.
-        wait_for("the goodbye", lambda: "EventMemberLeaving" in leader.log(), 60)
-        server.request("PUT", "/v1/agent/join/" + leader.address)
         assert server.process.wait(60) == 0
         servers = leader.get_json("/v1/operator/raft/configuration")["Servers"]
         assert server.name not in {peer["Node"] for peer in servers}

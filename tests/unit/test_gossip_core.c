@@ -572,6 +572,11 @@ static void test_leaving_is_told_before_the_death(void **state)
     elapse(&story, 900); /* the news of a's and our life is out */
     forget(&story);
     gossip_leave(story.core, story.now_us);
+    /* A join that ends now, as one of retry_join may, does not take the goodbye back. */
+    struct buffer join = {0};
+    gossip_join(story.core, &join);
+    assert_true(gossip_answer(story.core, story.now_us, buffer_slice(&join), NULL));
+    buffer_deinit(&join);
     elapse(&story, 100);
     hear(&story, MESSAGE_ACK, &(struct message){.seq_no = 1});
     const struct slice before = buffer_slice(&story.said);

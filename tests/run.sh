@@ -173,7 +173,7 @@ if [ $quick = no ]; then
         echo "=== NOT TESTED: upgrades, for the last release is not in this copy's history"
         left_out=--ignore=tests/e2e/test_upgrade.py
     fi
-    suite e2e pytest -n $((jobs + 1)) --dist loadfile $left_out tests/e2e
+    suite e2e pytest -n $((jobs + 2)) --dist loadfile $left_out tests/e2e
 fi
 
 echo "=== all steps took $(($(date +%s) - began)) s"

@@ -8,6 +8,8 @@
 #include "server/explain/explain_internal.h"
 
 enum {
+    STEP_ENTRIES = 4096,
+    STEP_EVENTS = 16,
     CLUES_REACH = 4096, /* looked at on each side of an entry */
     FLAPPING_MS = 10 * 60 * 1000,
     RECENT_MS = 2 * 60 * 1000,
@@ -29,7 +31,10 @@ struct event {
 
 struct inquiry {
     struct store_txn *txn;
-    const struct explain_question *question;
+    struct explain_question question;
+    uint64_t after, index;                   /* the last id that was read, and the highest index */
+    struct buffer answer;                    /* empty until all were read */
+    size_t told;                             /* events in it */
     struct buffer clues;                     /* an array of struct clue */
     struct event events[EXPLAIN_EVENTS_MAX]; /* a ring, until it is sorted */
     size_t count;                            /* of all that were found */
@@ -96,7 +101,7 @@ static bool node_runs(struct store_txn *txn, struct slice node, struct slice nam
 /* What befalls the cluster, or a service's nodes, counts once the subject is there. */
 static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_entry *entry)
 {
-    const struct explain_question *question = inquiry->question;
+    const struct explain_question *question = &inquiry->question;
 
     if (explain_is_about(entry, question->subject, question->name)) {
         return true;
@@ -111,24 +116,27 @@ static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_en
                : entry->kind == JOURNAL_SENDER_MUTED;
 }
 
-static int inquiry_collect(struct inquiry *inquiry, uint64_t *index)
+/* Reads on. STORE_ENOTFOUND: that was all. */
+static int inquiry_collect(struct inquiry *inquiry)
 {
     struct journal_scan scan;
     struct journal_entry entry;
-    int rc = journal_scan_begin(&scan, inquiry->txn, journal_horizon_ms(inquiry->question->now_ms));
+    int rc = journal_scan_begin(&scan, inquiry->txn, inquiry->after,
+                                journal_horizon_ms(inquiry->question.now_ms));
 
     if (rc != STORE_OK) {
         return rc;
     }
-    while ((rc = journal_scan_next(&scan, &entry)) == STORE_OK) {
+    for (int i = 0; i < STEP_ENTRIES && (rc = journal_scan_next(&scan, &entry)) == STORE_OK; i++) {
         const bool is_clue = entry.text[JOURNAL_SESSION].size == 0;
         const bool wanted = inquiry_wants(inquiry, &entry);
 
+        inquiry->after = entry.id;
         inquiry->begins_ms = inquiry->begins_ms != 0 ? inquiry->begins_ms : entry.time_ms;
-        if (!(is_clue || wanted) || !journal_redact(inquiry->question->caller, &entry)) {
+        if (!(is_clue || wanted) || !journal_redact(inquiry->question.caller, &entry)) {
             continue;
         }
-        *index = entry.index > *index ? entry.index : *index;
+        inquiry->index = entry.index > inquiry->index ? entry.index : inquiry->index;
         if (is_clue) {
             const struct clue clue = {
                 entry.id,
@@ -147,7 +155,7 @@ static int inquiry_collect(struct inquiry *inquiry, uint64_t *index)
         }
     }
     store_scan_end(&scan.scan);
-    return inquiry->clues.failed ? STORE_ENOMEM : rc == STORE_ENOTFOUND ? STORE_OK : rc;
+    return inquiry->clues.failed ? STORE_ENOMEM : rc;
 }
 
 /* Zeros for the id 0. */
@@ -156,7 +164,7 @@ static struct journal_entry inquiry_get(const struct inquiry *inquiry, uint64_t 
     struct journal_entry entry;
 
     return id != 0 && journal_get(inquiry->txn, id, &entry) == STORE_OK &&
-                   journal_redact(inquiry->question->caller, &entry)
+                   journal_redact(inquiry->question.caller, &entry)
                ? entry
                : (struct journal_entry){0};
 }
@@ -245,7 +253,7 @@ static void inquiry_put_event(const struct inquiry *inquiry, const struct event 
                                .election = inquiry_get(inquiry, found.election),
                                .missed = inquiry_get(inquiry, found.missed),
                                .flaps = found.flaps,
-                               .sees_node = caller_sees(inquiry->question->caller,
+                               .sees_node = caller_sees(inquiry->question.caller,
                                                         entry.text[JOURNAL_NODE], SLICE_EMPTY),
                            });
     json_member(out, "Entry");
@@ -259,7 +267,7 @@ static void inquiry_put_event(const struct inquiry *inquiry, const struct event 
 static void inquiry_put_span(const struct inquiry *inquiry, const struct journal_entry *holder,
                              uint64_t from_ms, uint64_t to_ms, bool open, struct buffer *out)
 {
-    if ((to_ms != 0 ? to_ms : from_ms) < inquiry->question->since_ms ||
+    if ((to_ms != 0 ? to_ms : from_ms) < inquiry->question.since_ms ||
         (holder == NULL && (from_ms == 0 || to_ms == 0))) {
         return;
     }
@@ -296,9 +304,9 @@ static void inquiry_put_between(const struct inquiry *inquiry, const struct jour
                      out);
 }
 
-static void inquiry_put_spans(const struct inquiry *inquiry, size_t count, struct buffer *out)
+static void inquiry_put_spans(const struct inquiry *inquiry, struct buffer *out)
 {
-    const struct explain_question *question = inquiry->question;
+    const struct explain_question *question = &inquiry->question;
     /* The present ends the last span, as the next entry would. */
     struct journal_entry last = {0},
                          now = {.kind = JOURNAL_LOCK_ACQUIRED, .time_ms = question->now_ms};
@@ -306,7 +314,7 @@ static void inquiry_put_spans(const struct inquiry *inquiry, size_t count, struc
     struct kv_entry key;
     struct session session;
 
-    for (size_t i = 0; i < count; i++) {
+    for (size_t i = 0; i < inquiry->count; i++) {
         const struct journal_entry next = inquiry_get(inquiry, inquiry->events[i].id);
 
         if (next.kind >= JOURNAL_LOCK_ACQUIRED && next.kind <= JOURNAL_LOCK_LOST) {
@@ -344,35 +352,69 @@ static int compare_times(const void *left, const void *right)
     return a->time_ms == b->time_ms ? compare_ids(a, b) : a->time_ms > b->time_ms ? 1 : -1;
 }
 
-int explain(struct store_txn *txn, const struct explain_question *question, struct buffer *out,
-            uint64_t *index)
+/* All but the events. */
+static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
 {
-    struct inquiry inquiry = {.txn = txn, .question = question};
+    const struct explain_question *question = &inquiry->question;
+    const bool more = inquiry->count > EXPLAIN_EVENTS_MAX;
 
-    *index = 0;
-    const int rc = inquiry_collect(&inquiry, index);
-    const size_t count = inquiry.count < EXPLAIN_EVENTS_MAX ? inquiry.count : EXPLAIN_EVENTS_MAX;
-
-    qsort(inquiry.events, count, sizeof(struct event), compare_ids);
+    inquiry->count = more ? EXPLAIN_EVENTS_MAX : inquiry->count;
+    qsort(inquiry->events, inquiry->count, sizeof(struct event), compare_ids);
     json_open(out, '{');
     put_time(out, "Now", question->now_ms);
     json_member_bool(out, "KnownLeader", question->known_leader);
-    put_time(out, "JournalBegins", inquiry.begins_ms);
-    json_member_bool(out, "Truncated",
-                     count < inquiry.count && inquiry.events[0].time_ms >= question->since_ms);
+    put_time(out, "JournalBegins", inquiry->begins_ms);
+    json_member_bool(out, "Truncated", more && inquiry->events[0].time_ms >= question->since_ms);
     json_member_open(out, "Spans", '[');
     if (question->subject == JOURNAL_KEY) {
-        inquiry_put_spans(&inquiry, count, out);
+        inquiry_put_spans(inquiry, out);
     }
     buffer_append_char(out, ']');
-    qsort(inquiry.events, count, sizeof(struct event), compare_times);
+    qsort(inquiry->events, inquiry->count, sizeof(struct event), compare_times);
     json_member_open(out, "Events", '[');
-    for (size_t i = 0; i < count; i++) {
-        if (inquiry.events[i].time_ms >= question->since_ms) {
-            inquiry_put_event(&inquiry, &inquiry.events[i], out);
+}
+
+struct inquiry *explain_begin(const struct explain_question *question)
+{
+    struct inquiry *inquiry = calloc(1, sizeof(*inquiry));
+
+    if (inquiry != NULL) {
+        inquiry->question = *question;
+    }
+    return inquiry;
+}
+
+int explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *out,
+                 uint64_t *index, bool *done)
+{
+    inquiry->txn = txn;
+    if (inquiry->answer.size == 0) {
+        const int rc = inquiry_collect(inquiry);
+
+        if (rc != STORE_ENOTFOUND) {
+            return rc;
+        }
+        inquiry_put_head(inquiry, &inquiry->answer);
+    }
+    for (int i = 0; i < STEP_EVENTS && inquiry->told < inquiry->count; i++) {
+        const struct event *event = &inquiry->events[inquiry->told++];
+
+        if (event->time_ms >= inquiry->question.since_ms) {
+            inquiry_put_event(inquiry, event, &inquiry->answer);
         }
     }
-    buffer_append_text(out, "]}");
-    buffer_deinit(&inquiry.clues);
-    return rc;
+    if (inquiry->told == inquiry->count) {
+        buffer_append_slice(out, buffer_slice(&inquiry->answer));
+        buffer_append_text(out, "]}");
+        *index = inquiry->index;
+        *done = true;
+    }
+    return inquiry->answer.failed ? STORE_ENOMEM : STORE_OK;
+}
+
+void explain_free(void *inquiry)
+{
+    buffer_deinit(&((struct inquiry *)inquiry)->clues);
+    buffer_deinit(&((struct inquiry *)inquiry)->answer);
+    free(inquiry);
 }

@@ -17,10 +17,14 @@ struct explain_question {
     bool known_leader;           /* passed on: without one the journal may be behind */
 };
 
-/* Appends the answer as JSON; `*index` is the journal's. Borrows all. Returns 0 or a store error.
- */
-int explain(struct store_txn *txn, const struct explain_question *question, struct buffer *out,
-            uint64_t *index);
+/* Copies the question, but borrows what that points to. Returns owned; NULL: no memory. */
+struct inquiry *explain_begin(const struct explain_question *question);
+/* Works for about a millisecond, with the same transaction each time. The last step appends the
+ * answer as JSON, sets `*index` to the journal's, and sets `*done`. Returns 0 or a store error. */
+int explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *out,
+                 uint64_t *index, bool *done);
+void explain_free(void *inquiry);
+
 /* Appends the entry as a JSON object. */
 void explain_put_entry(struct buffer *out, const struct journal_entry *entry);
 /* Whether the field of the entry is this name: keys compare exactly, other names without case. */

@@ -40,8 +40,8 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_SERVERS_CHANGED] = "The servers are now {Detail}",
     [JOURNAL_STATE_RESTORED] =
         "A snapshot was restored: all locks, sessions and services became as they were in it",
-    [JOURNAL_SENDER_MUTED] = "{Address}[ on {Agent}] took locks so fast that the journal noted "
-                             "only those that it lost, until it calmed down",
+    [JOURNAL_SENDER_MUTED] =
+        "{Address}[ on {Agent}] took locks too fast: until it calmed down, only losses were noted",
 };
 
 static const struct verdict causes[JOURNAL_CAUSES] = {

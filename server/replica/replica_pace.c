@@ -88,7 +88,9 @@ bool replica_pace_gathers(struct replica *replica, size_t waiting)
     }
     pace->stirred_ns = waiting > pace->waiting ? now_ns : pace->stirred_ns;
     pace->waiting = waiting;
-    if (waiting == 0 || now_ns < pace_batch_due_ns(pace)) {
+    /* A server alone sends no messages, and its log writer batches by itself. */
+    if (waiting == 0 ||
+        (raft_configuration(replica->raft)->count > 1 && now_ns < pace_batch_due_ns(pace))) {
         return true;
     }
     pace->flying += waiting;

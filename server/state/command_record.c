@@ -413,8 +413,9 @@ static bool decode_plain(struct slice bytes, struct command *out)
 bool command_decode(struct slice bytes, struct command *out)
 {
     struct reader reader = reader_from(bytes);
+    const uint8_t version = reader_u8(&reader);
 
-    out->attested = reader_u8(&reader) == COMMAND_VERSION && reader_u8(&reader) == COMMAND_ATTESTED;
+    out->attested = version == COMMAND_VERSION && reader_u8(&reader) == COMMAND_ATTESTED;
     if (!out->attested) {
         return decode_plain(bytes, out);
     }

@@ -157,13 +157,14 @@ struct slice journal_key_behind(uint64_t after, uint64_t from_ms, uint64_t *byte
     return record_key(record_id(after, from_ms), bytes);
 }
 
-int journal_scan_begin(struct journal_scan *scan, struct store_txn *txn, uint64_t from_ms)
+int journal_scan_begin(struct journal_scan *scan, struct store_txn *txn, uint64_t after,
+                       uint64_t from_ms)
 {
     uint64_t key;
 
     scan->from_ms = from_ms;
     return store_scan_from(&scan->scan, txn, STORE_JOURNAL, SLICE_EMPTY,
-                           journal_key_behind(0, from_ms, &key));
+                           journal_key_behind(after, from_ms, &key));
 }
 
 int journal_scan_next(struct journal_scan *scan, struct journal_entry *out)

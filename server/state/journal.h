@@ -130,12 +130,13 @@ bool journal_record_decode(struct slice key, struct slice value, struct journal_
  * as `bytes`. */
 struct slice journal_key_behind(uint64_t after, uint64_t from_ms, uint64_t *bytes);
 
-/* Goes through the entries that are of `from_ms` or later, oldest first. */
+/* Goes through the entries behind `after` that are of `from_ms` or later, oldest first. */
 struct journal_scan {
     struct store_scan scan; /* for store_scan_end */
     uint64_t from_ms;
 };
-int journal_scan_begin(struct journal_scan *scan, struct store_txn *txn, uint64_t from_ms);
+int journal_scan_begin(struct journal_scan *scan, struct store_txn *txn, uint64_t after,
+                       uint64_t from_ms);
 /* STORE_ENOTFOUND at the end. */
 int journal_scan_next(struct journal_scan *scan, struct journal_entry *out);
 /* STORE_ENOTFOUND when no entry has the id. */

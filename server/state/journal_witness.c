@@ -123,7 +123,7 @@ static bool refusal_repeats(struct store_txn *txn, const struct journal_entry *r
     struct journal_entry entry;
     bool repeats = false;
 
-    if (!witness_found(txn, journal_scan_begin(&scan, txn, now_ms - REPEAT_MS))) {
+    if (!witness_found(txn, journal_scan_begin(&scan, txn, 0, now_ms - REPEAT_MS))) {
         return false;
     }
     for (int i = 0; i < REPEAT_ENTRIES && witness_found(txn, journal_scan_next(&scan, &entry));

@@ -178,7 +178,7 @@ static void journal_list(struct http_request *request)
 
 /* --- explanations --- */
 
-/* One piece; as a listing it takes turns with the loop's other work. */
+/* The answer comes whole with the last piece: so nobody asks for its index alone. */
 static int explain_piece(struct http_request *request, struct store_txn *txn,
                          struct http_piece *piece)
 {
@@ -197,8 +197,13 @@ static int explain_piece(struct http_request *request, struct store_txn *txn,
                                               .now_ms = range.now_ms,
                                               .known_leader = freshness.known_leader};
 
-    piece->done = true;
-    return explain(txn, &question, piece->out, &piece->index);
+    if (piece->state == NULL) {
+        piece->state = explain_begin(&question);
+        piece->on_free = explain_free;
+    }
+    return piece->state == NULL
+               ? STORE_ENOMEM
+               : explain_step(piece->state, txn, piece->out, &piece->index, &piece->done);
 }
 
 static void journal_explain(struct http_request *request)

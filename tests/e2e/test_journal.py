@@ -173,6 +173,8 @@ def test_the_page_with_many_nodes_and_keys(one):
         put(one, "catalog/register", {"Node": "db-299", "SkipNodeUpdate": True, "Check": {"Name": "c0", "Output": "<i>broken</i>"}})
         page.click("db-299", "tr:first-child a")
         page.sees("<i>broken</i>", "article")
+        put(one, "catalog/register", {"Node": "db-299", "SkipNodeUpdate": True, "Check": {"Name": "c0", "Status": "warning"}})
+        page.sees("turned warning", "article")
         page.click("Sessions")
         page.click("<b>bold</b>")
         page.sees("lock-acquired")

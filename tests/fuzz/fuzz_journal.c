@@ -27,7 +27,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
            entry.kind != JOURNAL_EVIDENCE) {
         rc = journal_append(&txn, &entry);
     }
-    rc = rc != 0 ? rc : explain(&txn, &question, &out, &(uint64_t){0});
+    struct inquiry *inquiry = explain_begin(&question);
+
+    for (bool done = false; rc == 0 && !done;) {
+        rc = explain_step(inquiry, &txn, &out, &(uint64_t){0}, &done);
+    }
+    explain_free(inquiry);
     json_t *answer = json_loadb(out.data, out.size, JSON_ALLOW_NUL | JSON_DECODE_INT_AS_REAL, NULL);
 
     assert(rc == 0 && answer != NULL);

@@ -82,7 +82,7 @@ static void evidence_is_not_nested_and_gets_the_leaders_time(void **state)
     fixture_open(&fixture);
     fixture_begin(&fixture);
     assert_int_equal(command_apply(&fixture.txn, 1, 7, buffer_slice(&once), NULL, &result), 0);
-    assert_int_equal(journal_scan_begin(&scan, &fixture.txn, NOW_MS), 0);
+    assert_int_equal(journal_scan_begin(&scan, &fixture.txn, 0, NOW_MS), 0);
     assert_int_equal(journal_scan_next(&scan, &entry), 0);
     assert_true(entry.index == 7 && entry.time_ms == NOW_MS);
     store_scan_end(&scan.scan);

@@ -104,7 +104,9 @@ static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_en
     const struct explain_question *question = &inquiry->question;
 
     if (explain_is_about(entry, question->subject, question->name)) {
-        return true;
+        return question->subject == JOURNAL_KEY || entry->text[JOURNAL_KEY].size == 0 ||
+               caller_may(question->caller, RESOURCE_KEY, entry->text[JOURNAL_KEY],
+                          question->key_access);
     }
     if (entry->kind == JOURNAL_STATE_RESTORED ||
         (entry->kind == JOURNAL_LEADER_ELECTED && (inquiry->count > 0 || entry->since_ms != 0))) {

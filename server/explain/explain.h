@@ -12,9 +12,10 @@ enum { EXPLAIN_EVENTS_MAX = 200 }; /* of one explanation: the latest */
 struct explain_question {
     enum journal_field subject; /* JOURNAL_KEY, JOURNAL_NODE or JOURNAL_SERVICE */
     struct slice name;
-    const struct caller *caller; /* nothing is told, or concluded from, what it may not read */
-    uint64_t since_ms, now_ms;   /* since 1970 */
-    bool known_leader;           /* passed on: without one the journal may be behind */
+    const struct caller *caller;   /* nothing is told, or concluded from, what it may not read */
+    uint64_t since_ms, now_ms;     /* since 1970 */
+    enum caller_access key_access; /* that it needs for keys which it has not named */
+    bool known_leader;             /* passed on: without one the journal may be behind */
 };
 
 /* Copies the question, but borrows what that points to. Returns owned; NULL: no memory. */

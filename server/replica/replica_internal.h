@@ -84,8 +84,7 @@ enum {
     REPLICA_BAN_MS = 60 * 1000,          /* a server that an operator took out is not added again */
     REPLICA_OUTAGE_MS = 3000,            /* without a leader: more than an election */
     REPLICA_NOTES_BYTES_MAX = 32 * 1024, /* of entries for the journal that wait for a leader */
-    REPLICA_SENDER_LOCKS_MAX =
-        300, /* writes of sessions and locks in 10 s: then the journal mutes */
+    REPLICA_SENDER_LOCKS_MAX = 300,      /* lock writes in 10 s: then the journal mutes a sender */
     REPLICA_SENDER_WINDOW_MS = 10 * 1000,
     REPLICA_SENDERS = 127,
 };

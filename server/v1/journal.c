@@ -59,11 +59,15 @@ static void journal_read(struct http_request *request, struct http_read_spec spe
 
 /* --- entries --- */
 
-/* Whether the caller may learn of a key that it has not named. */
+/* What a caller needs to learn of a key that it has not named. */
+static enum caller_access listing_access(const struct http_request *request)
+{
+    return v1_of(request)->config->acl.key_list ? ACCESS_LIST : ACCESS_READ;
+}
+
 static bool may_list(const struct http_request *request, struct slice key)
 {
-    return caller_may(&request->caller, RESOURCE_KEY, key,
-                      v1_of(request)->config->acl.key_list ? ACCESS_LIST : ACCESS_READ);
+    return caller_may(&request->caller, RESOURCE_KEY, key, listing_access(request));
 }
 
 static bool journal_matches(const struct http_request *request, const struct journal_entry *entry)
@@ -193,6 +197,7 @@ static int explain_piece(struct http_request *request, struct store_txn *txn,
                                                                           : JOURNAL_SERVICE,
                                               .name = request->rest,
                                               .caller = &request->caller,
+                                              .key_access = listing_access(request),
                                               .since_ms = range.since_ms,
                                               .now_ms = range.now_ms,
                                               .known_leader = freshness.known_leader};

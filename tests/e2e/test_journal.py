@@ -107,6 +107,17 @@ def test_it_tells_no_more_than_the_token_may_read(one):
     assert "(carol)" in printed and carol not in printed and not set("\x1b\x9b") & set(printed)
 
 
+def test_it_lists_no_keys_to_who_may_only_read_them():
+    with Cluster(1, {"acl": {**ACL["acl"], "enable_key_list_policy": True}}) as cluster:
+        cluster.wait_members()
+        one = cluster.servers[0]
+        hold(one, "unlisted")
+        reader = grant(one, "reader", " ".join('%s_prefix "" { policy = "read" }' % kind for kind in ("key", "node", "session")))
+        assert journal(one, "key=unlisted", reader)
+        for path in ("operator/journal", "operator/explain/node/server-1", "internal/ui/locks"):
+            assert [b"unlisted" in one.request("GET", "/v1/" + path, token=token)[2] for token in ("root", reader)] == [True, False]
+
+
 def test_a_busy_sender_is_muted_but_its_losses_are_told(one):
     session, busy = hold(one, "k"), hold(one, "busy")
     wait_for("the muting", lambda: [one.put("busy", "", "?%s=%s" % (verb, busy)) for verb in ("release", "acquire") * 200] and told(one, "kind=sender"), 120)

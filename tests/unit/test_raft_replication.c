@@ -76,8 +76,9 @@ static void test_followers_hear_of_a_commit_at_once(void **state)
         assert_non_null(message);
         assert_int_equal(message->entry_count, 0);
         assert_int_equal(message->commit_index, 3);
-assert_int_equal(message->round, 0); }
-/* Once. */
+        assert_int_equal(message->round, 0);
+    }
+    /* Once. */
     core_tick(&core, 1);
     assert_int_equal(core.update.message_count, 0);
     core_deinit(&core);
@@ -248,13 +249,13 @@ static void test_entries_are_acknowledged_when_durable_and_heartbeats_at_once(vo
     core_persist(&core, second);
     assert_int_equal(core_sent(&core, RAFT_APPEND_RESPONSE, 2)->match_index, 4);
     assert_int_equal(core_sent(&core, RAFT_APPEND_RESPONSE, 2)->round, 9);
-/* A notice of the commit index is taken, and not answered. */
-beat.round = 0;
-beat.commit_index = 4;
-core_append(&core, beat, NULL);
-assert_int_equal(core.update.apply_index, 4);
-assert_int_equal(core.update.message_count, 0);
-core_deinit(&core);
+    /* A notice of the commit index is taken, and not answered. */
+    beat.round = 0;
+    beat.commit_index = 4;
+    core_append(&core, beat, NULL);
+    assert_int_equal(core.update.apply_index, 4);
+    assert_int_equal(core.update.message_count, 0);
+    core_deinit(&core);
 }
 
 /* Pattern: a duplicate or reordered request truncates what comes after its entries. */

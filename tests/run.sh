@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs what the tests need (Debian 12), builds and runs them all:
-#   sh tests/run.sh           everything: about 40 minutes on two cores
+#   sh tests/run.sh           everything: about 35 minutes on two cores
 #   sh tests/run.sh --quick   checks of form, unit tests, simulator: about two minutes, once built
 # Each step prints its name, time and result; logs are in build/test-logs. Tests with sockets or processes that fail run once
 # more, alone; what passes then is listed as unsteady at the end and fails nothing. The last line is "N passed, M failed" over

@@ -469,8 +469,22 @@ static raft_index raft_peer_batch_end(const struct raft *raft, const struct raft
     if (last - first >= RAFT_APPEND_ENTRIES_MAX) {
         last = first + RAFT_APPEND_ENTRIES_MAX - 1;
     }
-    const raft_index end =
-        raft->options.batch_end(raft->options.host, first, last, raft->options.append_bytes_max);
+    /* The host's log gets this step's entries only after the step, so the core measures those. */
+    const raft_index fresh = raft->log.last_index + 1 - raft->entry_count;
+    const size_t bytes_max = raft->options.append_bytes_max;
+    raft_index end = first;
+
+    if (first < fresh) {
+        end = raft->options.batch_end(raft->options.host, first, last < fresh ? last : fresh - 1,
+                                      bytes_max);
+    } else {
+        for (size_t bytes = raft->entries[first - fresh].size; end < last; end++) {
+            bytes += raft->entries[end + 1 - fresh].size;
+            if (bytes > bytes_max) {
+                break;
+            }
+        }
+    }
     assert(end >= first);
     assert(end <= last);
     return end;

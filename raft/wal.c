@@ -614,16 +614,16 @@ raft_index wal_batch_end(void *host, raft_index first, raft_index last, size_t b
     raft_index end = first;
 
     assert(wal->magic == WAL_MAGIC);
+    assert(wal->first <= first);
     assert(first <= last);
+    assert(last <= wal->last);
     (void)pthread_mutex_lock(&wal->shared.lock);
     for (raft_index index = first; index <= last; index++) {
         if (wal_window_find(&wal->window, index, &entry)) {
             sum += entry.size;
         } else {
             const struct wal_segment *segment = wal_segments_find(&wal->shared.segments, index);
-            if (segment == NULL) {
-                break; /* Not in the log. */
-            }
+            assert(segment != NULL);
             sum += segment->positions[index - segment->first].size;
         }
         if (sum > bytes_max) {

@@ -183,7 +183,7 @@ void sim_node_disk_hurry(struct sim *sim, size_t node)
 static raft_index sim_batch_end(void *host, raft_index first, raft_index last, size_t bytes_max)
 {
     (void)host;
-    const raft_index end = first + bytes_max - 1; /* In entries here. */
+    const raft_index end = first + bytes_max / sizeof(uint64_t) - 1; /* A command is one number. */
     return end < last ? end : last;
 }
 
@@ -413,7 +413,7 @@ static void sim_node_new_core(struct sim *sim, size_t node, const struct raft_st
                                    .lease_ms = parameters->lease_ms,
                                    .lease_guard_ms = parameters->lease_guard_ms,
                                    .lost_spread_ms = parameters->lost_spread_ms,
-                                   .append_bytes_max = parameters->batch_max,
+                                   .append_bytes_max = parameters->batch_max * sizeof(uint64_t),
                                    .inflight_max = parameters->inflight_max,
                                    .uncommitted_max = parameters->uncommitted_max,
                                    .batch_end = sim_batch_end};

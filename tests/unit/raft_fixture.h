@@ -69,7 +69,7 @@ static inline struct raft_options core_options(uint64_t seed)
                                  .election_ms = CORE_ELECTION_MS,
                                  .heartbeat_ms = CORE_HEARTBEAT_MS,
                                  .lease_ms = CORE_LEASE_MS,
-                                 .append_bytes_max = 1024,
+                                 .append_bytes_max = CORE_BATCH_MAX, /* A command is one byte. */
                                  .inflight_max = CORE_INFLIGHT_MAX,
                                  .uncommitted_max = CORE_UNCOMMITTED_MAX,
                                  .batch_end = core_batch_end};
@@ -182,7 +182,7 @@ static inline int core_try_propose(struct core *core, size_t count)
 
     memset(entries, 0, sizeof(entries));
     for (size_t i = 0; i < count; i++) {
-        entries[i].type = RAFT_ENTRY_COMMAND;
+        entries[i] = (struct raft_entry){.type = RAFT_ENTRY_COMMAND, .data = "x", .size = 1};
     }
     struct raft_event event = {
         .type = RAFT_EVENT_PROPOSE, .entries = entries, .entry_count = count};

@@ -366,11 +366,15 @@ static size_t wal_writer_ahead(struct wal *wal, size_t bytes, uint64_t end, stru
     struct wal_writer *writer = &wal->writer;
     size_t count = 0;
 
-    if (end <= writer->zeroed || bytes > WAL_AHEAD_BYTES / 4) {
+    if (end <= writer->zeroed || bytes > WAL_AHEAD_BYTES / 8) {
         return 0;
     }
+    /* The salt shifts the stretches. All servers write the same entries: else they would all have
+     * their long sync at the same moment, and no quorum would be quick. */
+    const uint64_t stretch = WAL_AHEAD_BYTES - (end + writer->segment->salt) % WAL_AHEAD_BYTES;
     uint64_t left = writer->segment->bytes - end;
-    left = left < WAL_AHEAD_BYTES ? left : WAL_AHEAD_BYTES;
+
+    left = left < stretch ? left : stretch;
     writer->zeroed = end + left;
     while (left > 0) {
         size_t size = left < WAL_ZERO_BYTES ? (size_t)left : WAL_ZERO_BYTES;
@@ -400,8 +404,8 @@ static int wal_writer_put(struct wal *wal, const struct wal_batch *batch, uint8_
         count += wal_writer_ahead(wal, batch->bytes, end, iov + count);
     }
     int error = wal_write_all(wal->files, writer->fd, iov, count, writer->end);
-    wal_segment_name(writer->segment->id, name);
     if (error != 0) {
+        wal_segment_name(writer->segment->id, name);
         int rc = wal_error(writer->message, WAL_EIO, "%s/%s: write at offset %" PRIu64 ": %s",
                            wal->options.dir, name, writer->end, strerror(-error));
         return wal_is_full(error) ? WAL_FULL : rc;
@@ -413,6 +417,7 @@ static int wal_writer_put(struct wal *wal, const struct wal_batch *batch, uint8_
     error = wal->files->fdatasync(wal->files->host, writer->fd);
     writer->sync_us = wal_now_us(wal) - before_us;
     if (error != 0) {
+        wal_segment_name(writer->segment->id, name);
         return wal_error(writer->message, WAL_EIO,
                          "%s/%s: sync failed at offset %" PRIu64 ": %s; what the page cache says "
                          "cannot be trusted now, the process must stop",

@@ -132,7 +132,7 @@ static void test_a_batch_writes_zeros_ahead_for_those_that_follow(void **state)
     (void)state;
     struct test_log log;
     init(&log);
-    log.options.segment_bytes = 4 * WAL_AHEAD_BYTES;
+    log.options.segment_bytes = 16 * WAL_AHEAD_BYTES;
     test_log_open_ok(&log);
     (void)run(&log);
     raft_index next = 1;
@@ -141,15 +141,17 @@ static void test_a_batch_writes_zeros_ahead_for_those_that_follow(void **state)
         assert_int_equal(test_log_write(&log, 0, next, 20, 1), WAL_OK);
         next += 20;
         assert_true(wal_step(log.wal));
-        assert_true(world.written < 8 * 1024 || world.written > WAL_AHEAD_BYTES);
-        ahead += world.written > WAL_AHEAD_BYTES ? 1 : 0;
+        /* The first stretch is shorter, by chance. */
+        assert_true(i == 0 || world.written < 8 * 1024 ||
+                    world.written > WAL_AHEAD_BYTES - 8 * 1024);
+        ahead += world.written > 8 * 1024 ? 1 : 0;
     }
-    assert_in_range(ahead, 2, 3);
+    assert_in_range(ahead, 5, 11);
     /* A large one has nothing to gain, and needs nothing ahead of it to be zero. */
-    assert_int_equal(test_log_write(&log, 0, next, 3000, 1), WAL_OK);
-    next += 3000;
+    assert_int_equal(test_log_write(&log, 0, next, 750, 1), WAL_OK);
+    next += 750;
     assert_true(wal_step(log.wal));
-    assert_true(world.written > WAL_AHEAD_BYTES / 4);
+    assert_true(world.written > WAL_AHEAD_BYTES / 8);
     assert_true(world.written < WAL_AHEAD_BYTES);
     wal_abandon(log.wal);
     log.wal = NULL;

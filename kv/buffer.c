@@ -181,65 +181,6 @@ void buffer_put_string(struct buffer *buffer, struct slice string)
 
 /* --- decoding --- */
 
-struct reader reader_from(struct slice input)
-{
-    if (input.size == 0) {
-        input = SLICE_EMPTY;
-    }
-    return (struct reader){.at = input.data, .end = input.data + input.size};
-}
-
-struct slice reader_bytes(struct reader *reader, size_t size)
-{
-    assert(reader->at <= reader->end);
-    if (reader->failed || (size_t)(reader->end - reader->at) < size) {
-        reader->failed = true;
-        reader->at = reader->end;
-        return SLICE_EMPTY;
-    }
-    const struct slice bytes = slice_from(reader->at, size);
-    reader->at += size;
-    return bytes;
-}
-
-static inline uint64_t reader_number(struct reader *reader, size_t size)
-{
-    const struct slice bytes = reader_bytes(reader, size);
-    uint64_t value = 0;
-
-    if (bytes.size == size) {
-        memcpy(&value, bytes.data, size);
-    }
-    return le64toh(value);
-}
-
-uint8_t reader_u8(struct reader *reader)
-{
-    return (uint8_t)reader_number(reader, sizeof(uint8_t));
-}
-
-uint16_t reader_u16(struct reader *reader)
-{
-    return (uint16_t)reader_number(reader, sizeof(uint16_t));
-}
-
-uint32_t reader_u32(struct reader *reader)
-{
-    return (uint32_t)reader_number(reader, sizeof(uint32_t));
-}
-
-uint64_t reader_u64(struct reader *reader)
-{
-    return reader_number(reader, sizeof(uint64_t));
-}
-
-struct slice reader_string(struct reader *reader)
-{
-    const uint32_t size = reader_u32(reader);
-
-    return reader_bytes(reader, size);
-}
-
 bool reader_done(const struct reader *reader)
 {
     return !reader->failed && reader->at == reader->end;

@@ -5,6 +5,8 @@
  * frames: little-endian fixed-width integers, and strings as u32 size + bytes. A failed allocation
  * sticks in `failed`, so that an encoder may write on and check once. */
 
+#include <assert.h>
+#include <endian.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -49,13 +51,66 @@ struct reader {
     bool failed;
 };
 
-struct reader reader_from(struct slice input);
-uint8_t reader_u8(struct reader *reader);
-uint16_t reader_u16(struct reader *reader);
-uint32_t reader_u32(struct reader *reader);
-uint64_t reader_u64(struct reader *reader);
-struct slice reader_string(struct reader *reader);
-struct slice reader_bytes(struct reader *reader, size_t size);
+/* Inline, since every record and command is decoded through these. */
+static inline struct reader reader_from(struct slice input)
+{
+    if (input.size == 0) {
+        input = SLICE_EMPTY;
+    }
+    return (struct reader){.at = input.data, .end = input.data + input.size};
+}
+
+static inline struct slice reader_bytes(struct reader *reader, size_t size)
+{
+    assert(reader->at <= reader->end);
+    if (reader->failed || (size_t)(reader->end - reader->at) < size) {
+        reader->failed = true;
+        reader->at = reader->end;
+        return SLICE_EMPTY;
+    }
+    const struct slice bytes = slice_from(reader->at, size);
+    reader->at += size;
+    return bytes;
+}
+
+static inline uint64_t reader_number(struct reader *reader, size_t size)
+{
+    const struct slice bytes = reader_bytes(reader, size);
+    uint64_t value = 0;
+
+    if (bytes.size == size) {
+        memcpy(&value, bytes.data, size);
+    }
+    return le64toh(value);
+}
+
+static inline uint8_t reader_u8(struct reader *reader)
+{
+    return (uint8_t)reader_number(reader, sizeof(uint8_t));
+}
+
+static inline uint16_t reader_u16(struct reader *reader)
+{
+    return (uint16_t)reader_number(reader, sizeof(uint16_t));
+}
+
+static inline uint32_t reader_u32(struct reader *reader)
+{
+    return (uint32_t)reader_number(reader, sizeof(uint32_t));
+}
+
+static inline uint64_t reader_u64(struct reader *reader)
+{
+    return reader_number(reader, sizeof(uint64_t));
+}
+
+static inline struct slice reader_string(struct reader *reader)
+{
+    const uint32_t size = reader_u32(reader);
+
+    return reader_bytes(reader, size);
+}
+
 /* True when everything was read, and rightly. */
 bool reader_done(const struct reader *reader);
 

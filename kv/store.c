@@ -607,11 +607,29 @@ void store_usage(struct store *store, struct store_usage *out)
 
 /* --- transactions --- */
 
+void store_before_read(struct store *store, int (*commit)(void *host), void *host)
+{
+    store->before_read = commit;
+    store->host = host;
+    store->host_thread = pthread_self();
+}
+
+static int store_read_prepare(const struct store *store)
+{
+    return store->before_read != NULL && pthread_equal(store->host_thread, pthread_self())
+               ? store->before_read(store->host)
+               : STORE_OK;
+}
+
 int store_read_begin(struct store *store, struct store_txn *txn)
 {
+    const int prepared = store_read_prepare(store);
     MDB_txn *mdb_txn;
 
     *txn = (struct store_txn){.store = store};
+    if (prepared != STORE_OK) {
+        return prepared;
+    }
     txn->cursors = calloc(1, sizeof(*txn->cursors));
     if (txn->cursors == NULL) {
         return STORE_ENOMEM;
@@ -635,8 +653,10 @@ void store_read_reset(struct store_txn *txn)
 int store_read_renew(struct store_txn *txn)
 {
     assert(!txn->write);
+    const int rc = store_read_prepare(txn->store);
+
     txn->failure = 0;
-    return store_error_from(mdb_txn_renew(txn->mdb_txn));
+    return rc != STORE_OK ? rc : store_error_from(mdb_txn_renew(txn->mdb_txn));
 }
 
 void store_read_end(struct store_txn *txn)
@@ -657,6 +677,12 @@ void store_read_end(struct store_txn *txn)
     txn->mdb_txn = NULL;
 }
 
+uint64_t store_read_id(const struct store_txn *txn)
+{
+    assert(!txn->write);
+    return mdb_txn_id(txn->mdb_txn);
+}
+
 int store_write_begin(struct store *store, struct store_txn *txn)
 {
     MDB_txn *mdb_txn;
@@ -670,7 +696,7 @@ int store_write_begin(struct store *store, struct store_txn *txn)
         return store_error_from(rc);
     }
     txn->mdb_txn = mdb_txn;
-    txn->used_bytes = store_used_bytes(store, mdb_txn);
+    txn->used_bytes = store_end_bytes(store);
     return STORE_OK;
 }
 
@@ -722,12 +748,21 @@ void store_write_abort(struct store_txn *txn)
 
 /* --- savepoints --- */
 
+/* A cursor belongs to the LMDB transaction that opened it. */
+static void store_places_close(struct store_txn *txn)
+{
+    for (size_t i = 0; i < STORE_DBI_COUNT; i++) {
+        store_place_close(txn, i);
+    }
+}
+
 int store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoint)
 {
     MDB_txn *child;
 
     assert(txn->write);
     assert(txn->mdb_txn != NULL);
+    store_places_close(txn);
     const int rc = mdb_txn_begin(txn->store->env, txn->mdb_txn, 0, &child);
     if (rc != 0) {
         return store_txn_error(txn, rc);
@@ -747,6 +782,7 @@ int store_savepoint_commit(struct store_txn *txn, struct store_savepoint *savepo
 {
     assert(savepoint->mdb_parent != NULL);
     assert(savepoint->mdb_parent != txn->mdb_txn);
+    store_places_close(txn);
     const int rc = mdb_txn_commit(txn->mdb_txn);
     txn->mdb_txn = savepoint->mdb_parent;
     savepoint->mdb_parent = NULL;
@@ -758,6 +794,7 @@ void store_savepoint_rollback(struct store_txn *txn, struct store_savepoint *sav
     assert(savepoint->mdb_parent != NULL);
     assert(savepoint->mdb_parent != txn->mdb_txn);
     assert(savepoint->changes_bytes <= txn->changes.size);
+    store_places_close(txn);
     mdb_txn_abort(txn->mdb_txn);
     txn->mdb_txn = savepoint->mdb_parent;
     savepoint->mdb_parent = NULL;
@@ -816,4 +853,14 @@ void store_changes_free(struct store_txn *txn)
 {
     buffer_deinit(&txn->changes);
     txn->note_last_offset = SIZE_MAX;
+}
+
+struct store_txn store_changes_take(struct store_txn *txn)
+{
+    const struct store_txn noted = {.changes = txn->changes};
+
+    txn->changes = (struct buffer){0};
+    txn->note_last_offset = SIZE_MAX;
+    txn->topics_noted = 0;
+    return noted;
 }

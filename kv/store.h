@@ -136,12 +136,16 @@ struct store_txn {
     struct buffer changes;   /* write: topics and keys noted, in order; see store_changes_* */
     struct buffer scratch;   /* the caller's, for composed keys; freed with the transaction */
     struct witness *witness; /* the caller's: see witness.h; NULL: none */
+    uint64_t tables_written; /* write: a bit for each enum store_table */
+    size_t kv_pages;         /* write: roughly how many pages of STORE_KV its puts have changed */
     /* The store's. */
-    int failure;                   /* what broke the transaction, 0: nothing yet */
-    uint64_t used_bytes;           /* write: an upper estimate, for the limit */
-    uint64_t topics_noted;         /* write: bits of the topics noted as a whole */
-    size_t note_last_offset;       /* write: where in `changes` the last one begins */
-    struct store_cursors *cursors; /* read: kept open for the next scan */
+    int failure;                         /* what broke the transaction, 0: nothing yet */
+    uint64_t used_bytes;                 /* write: an upper estimate, for the limit */
+    uint64_t topics_noted;               /* write: bits of the topics noted as a whole */
+    size_t note_last_offset;             /* write: where in `changes` the last one begins */
+    struct store_cursors *cursors;       /* read: kept open for the next scan */
+    uintptr_t kv_last;                   /* write: where in memory the last of those puts went */
+    void *places[STORE_TABLE_COUNT + 1]; /* write: a cursor at each table's last record used */
 };
 
 /* A read transaction sees the last committed state. Short: it pins pages. reset/renew keep its slot
@@ -150,6 +154,13 @@ int store_read_begin(struct store *store, struct store_txn *txn);
 void store_read_reset(struct store_txn *txn);
 int store_read_renew(struct store_txn *txn);
 void store_read_end(struct store_txn *txn);
+/* Two read transactions of a store with the same number see the same state. Never 0. */
+uint64_t store_read_id(const struct store_txn *txn);
+
+/* For a writer that keeps its transaction open over several turns: `commit` is called whenever the
+ * calling thread begins or renews a read, so that it sees its own writes. An error of it is the
+ * read's. Other threads see only what is committed, and must not know the store yet. */
+void store_before_read(struct store *store, int (*commit)(void *host), void *host);
 
 int store_write_begin(struct store *store, struct store_txn *txn);
 /* On failure nothing has changed, and the transaction is over too. After success the noted changes
@@ -231,6 +242,9 @@ void store_note(struct store_txn *txn, enum store_topic topic, struct slice key)
 struct reader store_changes_begin(const struct store_txn *txn);
 bool store_changes_next(struct reader *it, enum store_topic *topic, struct slice *key);
 void store_changes_free(struct store_txn *txn);
+/* Returns what was noted so far, as if by a committed transaction, for store_changes_free to end.
+ * The open transaction goes on with no notes. */
+struct store_txn store_changes_take(struct store_txn *txn);
 
 /* Replacing the whole state by another one, which comes record by record: one write transaction,
  * so that every reader sees the old state or the new one, and a crash leaves the old one or

@@ -6,6 +6,7 @@
 
 #include <assert.h>
 #include <lmdb.h>
+#include <pthread.h>
 #include <stdatomic.h>
 
 #include "kv/store.h"
@@ -43,6 +44,10 @@ struct store {
     /* A write transaction is open. Atomic, so that the assertion on it holds between threads: the
      * loop's, and the one that loads a state. */
     atomic_bool write_active;
+    /* store_before_read: set before other threads know the store. */
+    int (*before_read)(void *host);
+    void *host;
+    pthread_t host_thread;
 };
 
 /* A read transaction's cursors between scans, so that scanning allocates nothing. */
@@ -53,6 +58,7 @@ struct store_cursors {
 /* A level of the key space: a table, or a folder of long keys. */
 struct store_level {
     MDB_dbi dbi;
+    unsigned table; /* its position among the dbis */
     bool folder;
     uint64_t id;
 };
@@ -67,6 +73,9 @@ struct store_key {
 int store_txn_error(struct store_txn *txn, int rc);
 /* Pages that hold data, as `mdb_txn` sees them; LMDB counts them as it goes. */
 uint64_t store_used_bytes(const struct store *store, MDB_txn *mdb_txn);
+
+/* Closes one of txn->places, if it is open. */
+void store_place_close(struct store_txn *txn, size_t table);
 
 /* Writes the format's number into STORE_META; LMDB's code. */
 int store_format_put(const struct store *store, MDB_txn *mdb_txn);

@@ -10,12 +10,13 @@ enum { STORE_LMDB_RECORD_BYTES = 16 };
 struct store_level store_level_table(const struct store *store, enum store_table table)
 {
     assert(table < STORE_TABLE_COUNT);
-    return (struct store_level){.dbi = store->dbis[table]};
+    return (struct store_level){.dbi = store->dbis[table], .table = table};
 }
 
 struct store_level store_level_folder(const struct store *store, uint64_t id)
 {
-    return (struct store_level){.dbi = store->dbis[STORE_FOLDERS], .folder = true, .id = id};
+    return (struct store_level){
+        .dbi = store->dbis[STORE_FOLDERS], .table = STORE_FOLDERS, .folder = true, .id = id};
 }
 
 /* Bytes before the piece in LMDB's key. */
@@ -77,15 +78,53 @@ static void store_number_encode(uint64_t number, char out[sizeof(uint64_t)])
     }
 }
 
+/* A write mostly replaces the record that it has just read. A cursor that stays there spares LMDB
+ * the second descent of the tree. LMDB frees it with the transaction. Returns LMDB's code. */
+static int store_place(struct store_txn *txn, const struct store_level *level, MDB_cursor **cursor)
+{
+    *cursor = txn->places[level->table];
+    const int rc = *cursor != NULL ? 0 : mdb_cursor_open(txn->mdb_txn, level->dbi, cursor);
+
+    txn->places[level->table] = *cursor;
+    return rc;
+}
+
+void store_place_close(struct store_txn *txn, size_t table)
+{
+    mdb_cursor_close(txn->places[table]); /* Accepts NULL. */
+    txn->places[table] = NULL;
+}
+
+/* LMDB does not tell how many pages a transaction has changed. A record that lies far from the one
+ * before is on another page. */
+static void store_count_page(struct store_txn *txn, MDB_cursor *cursor)
+{
+    MDB_val key;
+
+    if (mdb_cursor_get(cursor, &key, NULL, MDB_GET_CURRENT) == 0) {
+        const uintptr_t at = (uintptr_t)key.mv_data;
+
+        txn->kv_pages += (at > txn->kv_last ? at - txn->kv_last : txn->kv_last - at) >
+                         txn->store->page_bytes / 2;
+        txn->kv_last = at;
+    }
+}
+
 static int store_level_get(struct store_txn *txn, const struct store_level *level,
                            struct slice piece, struct slice *value)
 {
     struct store_key key;
     MDB_val mdb_key = store_key_compose(&key, level, piece);
     MDB_val mdb_value;
+    MDB_cursor *cursor;
+    int rc;
 
     assert(txn->mdb_txn != NULL);
-    const int rc = mdb_get(txn->mdb_txn, level->dbi, &mdb_key, &mdb_value);
+    if (!txn->write) {
+        rc = mdb_get(txn->mdb_txn, level->dbi, &mdb_key, &mdb_value);
+    } else if ((rc = store_place(txn, level, &cursor)) == 0) {
+        rc = mdb_cursor_get(cursor, &mdb_key, &mdb_value, MDB_SET);
+    }
     if (rc != 0) {
         return store_txn_error(txn, rc);
     }
@@ -99,8 +138,14 @@ static int store_level_put_flags(struct store_txn *txn, const struct store_level
     struct store_key key;
     MDB_val mdb_key = store_key_compose(&key, level, piece);
     MDB_val mdb_value = {value.size, (void *)(uintptr_t)value.data};
+    MDB_cursor *cursor;
+    int rc = store_place(txn, level, &cursor);
 
-    return store_txn_error(txn, mdb_put(txn->mdb_txn, level->dbi, &mdb_key, &mdb_value, flags));
+    rc = rc != 0 ? rc : mdb_cursor_put(cursor, &mdb_key, &mdb_value, flags);
+    if (rc == 0 && level->table == STORE_KV) {
+        store_count_page(txn, cursor);
+    }
+    return store_txn_error(txn, rc);
 }
 
 static int store_level_put(struct store_txn *txn, const struct store_level *level,
@@ -115,6 +160,7 @@ static int store_level_delete(struct store_txn *txn, const struct store_level *l
     struct store_key key;
     MDB_val mdb_key = store_key_compose(&key, level, piece);
 
+    store_place_close(txn, level->table); /* Its page may go. */
     return store_txn_error(txn, mdb_del(txn->mdb_txn, level->dbi, &mdb_key, NULL));
 }
 
@@ -375,6 +421,7 @@ int store_put(struct store_txn *txn, enum store_table table, struct slice key, s
 {
     assert(txn->write);
     assert(txn->mdb_txn != NULL);
+    txn->tables_written |= UINT64_C(1) << table;
 
     const int rc = store_put_fits(txn, table, key, value);
     if (rc != 0) {
@@ -407,6 +454,7 @@ int store_delete(struct store_txn *txn, enum store_table table, struct slice key
 {
     assert(txn->write);
     assert(txn->mdb_txn != NULL);
+    txn->tables_written |= UINT64_C(1) << table;
     if (key.size >= STORE_KEY_INLINE_BYTES) {
         return store_delete_long(txn, table, key);
     }
@@ -465,8 +513,10 @@ int store_table_clear(struct store_txn *txn, enum store_table table)
 {
     assert(txn->write);
     assert(table > STORE_META && table < STORE_TABLE_COUNT);
+    txn->tables_written |= UINT64_C(1) << table;
     const int rc = store_table_clear_long(txn, table);
 
+    store_place_close(txn, table);
     return rc != STORE_OK
                ? rc
                : store_txn_error(txn, mdb_drop(txn->mdb_txn, txn->store->dbis[table], 0));

@@ -364,6 +364,9 @@ static void replica_schedule(struct replica *replica)
     if (replica_session_next_ms(replica) < due_ms) {
         due_ms = replica_session_next_ms(replica);
     }
+    if (replica->applying.open && replica->applying.due_ms < due_ms) {
+        due_ms = replica->applying.due_ms;
+    }
     if ((replica_write_pending(replica) || replica_read_pending(replica) ||
          replica_session_pending(replica) || replica->apply_stalled ||
          replica->hand_over_done != NULL || !TAILQ_EMPTY(&replica->requests) ||
@@ -397,7 +400,7 @@ static void replica_turn(struct replica *replica)
     replica_read_turn(replica);
     replica_session_turn(replica);
     /* Send before applying: the other servers need not wait for that. */
-    (void)peers_flush(replica->peers, uv_hrtime());
+    replica_pace_send(replica);
     wal_uncork(replica->wal);
     replica_apply(replica);
     if (now_ms - replica->last_sweep_ms >= REPLICA_SWEEP_MS) {
@@ -421,6 +424,9 @@ static void replica_turn(struct replica *replica)
     replica_snapshot_turn(replica, now_ms);
     replica_pace_flush(replica);
     wal_uncork(replica->wal);
+    if (now_ms >= replica->applying.due_ms) {
+        (void)replica_apply_flush(replica); /* A failure is logged, and tried again. */
+    }
     replica_hand_over_check(replica, now_ms);
     replica_schedule(replica);
     replica->in_turn = false;
@@ -630,6 +636,11 @@ static void replica_init_lists(struct replica *replica)
     TAILQ_INIT(&replica->requests);
 }
 
+static int replica_on_store_read(void *host)
+{
+    return replica_apply_flush(host);
+}
+
 int replica_open(const struct replica_options *options, struct replica **out, struct errmsg *err)
 {
     struct replica *replica = calloc(1, sizeof(*replica));
@@ -662,6 +673,7 @@ int replica_open(const struct replica_options *options, struct replica **out, st
         replica_free(replica);
         return rc;
     }
+    store_before_read(replica->store, replica_on_store_read, replica);
     *out = replica;
     return 0;
 }
@@ -737,6 +749,7 @@ void replica_stop(struct replica *replica)
         replica_operator_stop(replica);
     } while (replica_write_pending(replica) || replica_read_pending(replica) ||
              replica_session_pending(replica) || !TAILQ_EMPTY(&replica->requests));
+    (void)replica_apply_flush(replica); /* Failed: the next start applies the log again. */
     replica_snapshot_stop(replica);
     peers_free(replica->peers);
     replica->peers = NULL;

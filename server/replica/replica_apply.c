@@ -1,4 +1,9 @@
-/* Applying committed entries: a batch of them in one write transaction of the store. */
+/* Applying committed entries, in batches.
+ *
+ * The log makes a write durable; the store's commit only shows it to readers, and costs as much as
+ * twenty writes. So the transaction stays open for further batches until somebody could tell the
+ * difference: the loop commits it before it reads, and at once if it holds what DNS threads read.
+ */
 
 #include <assert.h>
 #include <string.h>
@@ -7,7 +12,16 @@
 #include "server/base/version.h"
 #include "server/replica/replica_internal.h"
 
-enum { REPLACE_REST_FACTOR = 4 }; /* after a failed try to replace the state: times its duration */
+enum {
+    REPLACE_REST_FACTOR = 4, /* after a failed try to replace the state: times its duration */
+    APPLY_OPEN_MS_MAX = 10,  /* for which applied writes that nobody reads stay in memory */
+    APPLY_OPEN_BYTES_MAX = 64 * 1024, /* of such writes */
+    APPLY_OPEN_PAGES_MAX = 56,        /* that they change: LMDB keeps that memory for good */
+    /* Other threads read these tables only after replica_read. */
+    APPLY_LOOP_TABLES = 1 << STORE_INDEX | 1 << STORE_KV | 1 << STORE_TOMBSTONE |
+                        1 << STORE_LOCK_DELAY | 1 << STORE_SESSION | 1 << STORE_SESSION_NODE |
+                        1 << STORE_SESSION_KEY | 1 << STORE_JOURNAL,
+};
 
 bool replica_apply_pending(const struct replica *replica)
 {
@@ -71,9 +85,8 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
         }
     }
     replica_metrics_applying(replica, &run, SLICE_EMPTY);
-    return *reached == replica->applied_index
-               ? STORE_OK
-               : store_applied_set(txn, replica->applied_term, *reached);
+    replica->applying.bytes += bytes;
+    return txn->changes.failed ? STORE_ENOMEM : txn->failure;
 }
 
 void replica_apply_failed(struct replica *replica, int rc, uint64_t now_ms)
@@ -122,15 +135,61 @@ static void replica_apply_answer(struct replica *replica, raft_index first, raft
     replica_write_complete(replica);
 }
 
+/* Commits the transaction, or drops it if `rc` is an error. */
+static int replica_apply_end(struct replica *replica, int rc)
+{
+    struct replica_applying *applying = &replica->applying;
+
+    applying->open = false;
+    if (rc == STORE_OK && replica->applied_index > applying->index) {
+        rc = store_applied_set(&applying->txn, replica->applied_term, replica->applied_index);
+        rc = rc != STORE_OK ? rc : store_write_commit(&applying->txn);
+    }
+    store_write_abort(&applying->txn); /* No effect after a commit. */
+    if (rc != STORE_OK) {
+        replica->applied_index = applying->index;
+        replica->applied_term = applying->term;
+        replica_apply_failed(replica, rc, replica_now_ms(replica));
+    }
+    return rc;
+}
+
+int replica_apply_flush(struct replica *replica)
+{
+    return replica->applying.open ? replica_apply_end(replica, STORE_OK) : STORE_OK;
+}
+
+static int replica_apply_begin(struct replica *replica, uint64_t now_ms)
+{
+    struct replica_applying *applying = &replica->applying;
+
+    if (applying->open) {
+        applying->open = false; /* Nobody may commit half a command. */
+        return STORE_OK;
+    }
+    *applying = (struct replica_applying){.index = replica->applied_index,
+                                          .term = replica->applied_term,
+                                          .due_ms = now_ms + APPLY_OPEN_MS_MAX};
+    return store_write_begin(replica->store, &applying->txn);
+}
+
+/* Where the commit may fail for lack of space, clients are answered only after it. With -dev the
+ * log keeps nothing to apply again. */
+static bool replica_apply_may_stay_open(const struct replica *replica)
+{
+    return !replica->space.low && !replica->apply_failed && replica->options.data_dir != NULL &&
+           replica->applying.bytes < APPLY_OPEN_BYTES_MAX &&
+           replica->applying.txn.kv_pages < APPLY_OPEN_PAGES_MAX &&
+           (replica->applying.txn.tables_written & ~(uint64_t)APPLY_LOOP_TABLES) == 0;
+}
+
 void replica_apply(struct replica *replica)
 {
     const uint64_t now_ms = replica_now_ms(replica);
     const raft_index before = replica->applied_index;
-    const uint64_t term_before = replica->applied_term;
     raft_index last = replica->apply_index;
     raft_index reached = before;
     struct buffer answers = {0};
-    struct store_txn txn;
     int rc;
 
     if (replica->apply_stalled && now_ms >= replica->apply_retry_ms) {
@@ -145,27 +204,25 @@ void replica_apply(struct replica *replica)
     }
     const uint64_t start_ns = uv_hrtime();
 
-    rc = store_write_begin(replica->store, &txn);
+    rc = replica_apply_begin(replica, now_ms);
     if (rc == STORE_OK) {
-        rc = replica_apply_batch(replica, &txn, last, &answers, &reached);
-        if (rc == STORE_OK && reached > before) {
-            rc = store_write_commit(&txn);
-        } else {
-            store_write_abort(&txn);
-        }
+        rc = replica_apply_batch(replica, &replica->applying.txn, last, &answers, &reached);
     }
-    if (rc == STORE_OK && reached == before) {
+    struct store_txn noted = store_changes_take(&replica->applying.txn);
+
+    replica->applied_index = reached;
+    replica->applying.open =
+        rc == STORE_OK && reached > before && replica_apply_may_stay_open(replica);
+    if (!replica->applying.open && replica_apply_end(replica, rc) != STORE_OK) {
+        buffer_deinit(&answers);
+        store_changes_free(&noted);
+        return;
+    }
+    if (reached == before) {
         replica_long_start(replica);
         replica_session_applied(replica);
         return;
     }
-    if (rc != STORE_OK) {
-        buffer_deinit(&answers);
-        replica->applied_term = term_before;
-        replica_apply_failed(replica, rc, now_ms);
-        return;
-    }
-    replica->applied_index = reached;
     wal_applied(replica->wal, reached);
     replica_apply_succeeded(replica);
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_FSM_APPLY, uv_hrtime() - start_ns);
@@ -175,10 +232,10 @@ void replica_apply(struct replica *replica)
                       (double)(reached - before));
     }
     /* First, since an answered client's next request must not be judged by rights from before. */
-    watch_table_wake(replica->options.watches, &txn);
+    watch_table_wake(replica->options.watches, &noted);
     replica_apply_answer(replica, before + 1, reached);
     buffer_deinit(&answers);
-    store_changes_free(&txn);
+    store_changes_free(&noted);
     replica->reads_dirty = true;
     replica_session_applied(replica);
     replica_read_turn(replica);

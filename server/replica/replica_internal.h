@@ -315,10 +315,20 @@ struct replica_pace {
     size_t expected;     /* writes, if all who were answered come back */
     uint64_t since_ns;   /* the first of them waits */
     uint64_t stirred_ns; /* when one last came, or a batch was answered */
-
-    bool busy; /* the last batch followed hard on the one before */
+    uint64_t reads_ns;   /* until when new reads wait behind a question for many; 0: they do not */
+    bool busy;           /* the last batch followed hard on the one before */
     uint64_t answers;
     struct replica_paced servers[RAFT_SERVERS_MAX]; /* in the configuration's order */
+};
+
+/* replica_apply.c: the store's write transaction, which may stay open for several batches. */
+struct replica_applying {
+    struct store_txn txn;
+    bool open;        /* between two batches */
+    raft_index index; /* what was applied when it began */
+    raft_term term;
+    uint64_t due_ms; /* when it is committed at the latest */
+    size_t bytes;    /* of its commands */
 };
 
 /* Commands that another server forwarded, waiting for the turn. */
@@ -390,6 +400,7 @@ struct replica {
     uint64_t sessions_held_ms;  /* since when no session is ended; 0: they are */
     struct replica_space space;
     struct replica_pace pace;
+    struct replica_applying applying;
     struct replica_journal journal;
     struct replica_standing standings[PEERS_MAX];
     size_t standing_count;
@@ -569,6 +580,10 @@ void replica_journal_sweep(struct replica *replica, uint64_t now_ms);
 int replica_pace_open(struct replica *replica, struct errmsg *err);
 /* At the end of a turn: writes to the peers what is due, and has a turn come when more is. */
 void replica_pace_flush(struct replica *replica);
+/* Before applying: sends what is due, or would be before all clients have their answers. */
+void replica_pace_send(struct replica *replica);
+/* A question for so many reads has gone to another server. */
+void replica_pace_asked(struct replica *replica, size_t reads);
 /* In each turn of a leader: whether so many waiting writes wait on. If not, the caller proposes
  * them. */
 bool replica_pace_gathers(struct replica *replica, size_t waiting);
@@ -609,6 +624,9 @@ void replica_apply_replace_failed(struct replica *replica, int rc, uint64_t star
 /* After a try that found it. */
 void replica_apply_succeeded(struct replica *replica);
 void replica_apply(struct replica *replica);
+/* Commits the store's open transaction, if there is one. On a store error applied_index falls back
+ * to what the store holds, and the entries are applied again when there is space. */
+int replica_apply_flush(struct replica *replica);
 bool replica_apply_pending(const struct replica *replica);
 
 /* replica_write.c */

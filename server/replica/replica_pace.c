@@ -15,9 +15,13 @@ enum {
     PACE_BATCH_US_MAX = 3000, /* for which a busy leader holds a write back, to batch it */
     PACE_BATCH_WRITES = 256,  /* are not held back at all */
     PACE_LULL_US = 200,       /* without a new write: the answered clients are not coming back */
-    PACE_NOTICE_US_MAX = 400, /* from a commit until a busy leader has sent it to all followers */
+    PACE_NOTICE_US_MAX = 650, /* from a commit until a busy leader has sent it to all followers */
     PACE_ENTRIES_US = 1000,   /* followers outside the quorum get entries so much later, */
     PACE_ROUNDS_US = 5000,    /* and the rounds of consistent reads */
+    PACE_BUSY_US = 400,  /* between an answer and the next write: with less, the leader is busy */
+    PACE_ANSWER_US = 12, /* to apply a write and answer its client, roughly */
+    PACE_READS_MANY = 8, /* in one question: the next reads gather until it is answered */
+    PACE_READS_US_MAX = 500, /* for which a busy server holds a read back, to batch it */
 };
 
 /* --- a timer that is finer than libuv's --- */
@@ -55,7 +59,7 @@ int replica_pace_open(struct replica *replica, struct errmsg *err)
     return 0;
 }
 
-static uint64_t pace_after(uint64_t ns, uint32_t us)
+static uint64_t pace_after(uint64_t ns, uint64_t us)
 {
     return ns + UINT64_C(1000) * us;
 }
@@ -83,7 +87,7 @@ bool replica_pace_gathers(struct replica *replica, size_t waiting)
 
     if (waiting > 0 && pace->waiting == 0) {
         pace->since_ns = now_ns;
-        pace->busy = pace->flying > 0 || now_ns < pace_after(pace->stirred_ns, PACE_NOTICE_US_MAX);
+        pace->busy = pace->flying > 0 || now_ns < pace_after(pace->stirred_ns, PACE_BUSY_US);
         pace->expected = pace->busy ? pace->expected : 0;
     }
     pace->stirred_ns = waiting > pace->waiting ? now_ns : pace->stirred_ns;
@@ -96,6 +100,21 @@ bool replica_pace_gathers(struct replica *replica, size_t waiting)
     pace->flying += waiting;
     pace->waiting = 0;
     return false;
+}
+
+void replica_pace_asked(struct replica *replica, size_t reads)
+{
+    if (reads >= PACE_READS_MANY) {
+        replica->pace.reads_ns = pace_after(uv_hrtime(), PACE_READS_US_MAX);
+    }
+}
+
+void replica_pace_send(struct replica *replica)
+{
+    const raft_index writes =
+        replica_apply_pending(replica) ? replica->apply_index - replica->applied_index : 0;
+
+    (void)peers_flush(replica->peers, pace_after(uv_hrtime(), writes * PACE_ANSWER_US));
 }
 
 void replica_pace_flush(struct replica *replica)
@@ -113,6 +132,9 @@ void replica_pace_flush(struct replica *replica)
     }
     if (pace->waiting > 0 && pace_batch_due_ns(pace) < due_ns) {
         due_ns = pace_batch_due_ns(pace);
+    }
+    if (replica->reads_dirty && pace->reads_ns != 0 && pace->reads_ns < due_ns) {
+        due_ns = pace->reads_ns;
     }
     due_ns = due_ns == UINT64_MAX ? 0 : due_ns;
     /* While writes come in, their time moves with each: a turn too early costs less than that. */

@@ -41,6 +41,10 @@ static void read_finish(struct replica *replica, struct replica_read *read,
     struct replica_freshness freshness;
 
     read->state = READ_DONE;
+    /* Now, since the caller may read later or in a worker, and would miss a failure. */
+    if (replica_apply_flush(replica) != STORE_OK && read->consistency != REPLICA_STALE) {
+        error = REPLICA_EFULLHERE;
+    }
     if (read->consistency == REPLICA_CONSISTENT) {
         metrics_time_ns(replica->options.metrics, METRIC_RPC_CONSISTENT_READ,
                         uv_hrtime() - read->start_ns);
@@ -154,6 +158,7 @@ static void read_answer_local(struct replica *replica, uint64_t request, bool ok
 static void read_ask(struct replica *replica, bool quorum)
 {
     uint64_t request = 0;
+    size_t count = 0;
     bool asked;
 
     for (struct replica_read *read = TAILQ_FIRST(&replica->reads); read != NULL;
@@ -166,6 +171,7 @@ static void read_ask(struct replica *replica, bool quorum)
             read->state = READ_SENT;
             read->sent_ms = replica_now_ms(replica);
             read->index = request;
+            count++;
         }
     }
     if (request == 0) {
@@ -182,13 +188,16 @@ static void read_ask(struct replica *replica, bool quorum)
     if (!asked) {
         read_answer_local(replica, request, false, 0);
         replica->reads_dirty = false; /* Nobody can be asked now: the sweep tries again. */
+    } else if (replica->role != RAFT_LEADER || (quorum && replica->token_count > 0)) {
+        replica_pace_asked(replica, count);
     }
 }
 
 /* Answers the reads whose index is applied. Their callbacks may add and cancel reads: so each read
- * leaves the list before it is answered, and the search starts again. */
-static void read_serve(struct replica *replica)
+ * leaves the list before it is answered, and the search starts again. False: there was none. */
+static bool read_serve(struct replica *replica)
 {
+    bool any = false;
     bool served = true;
 
     while (served) {
@@ -198,11 +207,12 @@ static void read_serve(struct replica *replica)
             if (read->state == READ_WAITING && read->index <= replica->applied_index) {
                 TAILQ_REMOVE(&replica->reads, read, entry);
                 read_finish(replica, read, REPLICA_OK);
-                served = true;
+                any = served = true;
                 break;
             }
         }
     }
+    return any;
 }
 
 void replica_read_turn(struct replica *replica)
@@ -212,14 +222,26 @@ void replica_read_turn(struct replica *replica)
     }
     replica->reads_dirty = false;
     if (TAILQ_EMPTY(&replica->reads)) {
+        replica->pace.reads_ns = 0;
         return;
     }
+    if (replica->pace.reads_ns > uv_hrtime()) {
+        /* The next pass of the loop asks for the queued reads, and for the answered clients' next.
+         */
+        if (read_serve(replica)) {
+            replica->pace.reads_ns = 0;
+            replica_wake(replica);
+        }
+        replica->reads_dirty = true;
+        return;
+    }
+    replica->pace.reads_ns = 0;
     if (replica->role == RAFT_LEADER ||
         (replica->leader != 0 && peers_is_up(replica->peers, replica->leader))) {
         read_ask(replica, false);
         read_ask(replica, true);
     }
-    read_serve(replica);
+    (void)read_serve(replica);
 }
 
 /* --- answers --- */

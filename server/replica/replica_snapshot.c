@@ -407,6 +407,7 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
     if (replica->long_work != NULL) {
         return; /* Somebody writes to the state just now: the core will ask again. */
     }
+    (void)replica_apply_flush(replica); /* Failed: the snapshot has those writes, too. */
     replica->apply_held = true;
     replica_step(replica, &event, &rc);
     if (rc != RAFT_OK) {

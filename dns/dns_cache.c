@@ -60,43 +60,41 @@ void dns_cache_free(struct dns_cache *cache)
     free(cache);
 }
 
-/* Only checks have changed: drops the instances of the services that they concern. So a check that
- * flaps does not make all large services be read again. */
-static void cache_drop_changed(struct dns_cache *cache, struct store_txn *txn)
+/* Whether nodes and instances are the same; their checks need not be. */
+static bool versions_alike(const struct dns_versions *a, const struct dns_versions *b)
 {
-    for (struct dns_cache_slot *slot = cache->slots; slot < cache->slots + DNS_CACHE_SLOTS;
-         slot++) {
-        uint64_t index;
-
-        if (slot->generation == cache->generation && slot->instances != NULL &&
-            (catalog_index_service(txn, slot->service, &index) != 0 || index != slot->index)) {
-            slot->instances = NULL;
-            slot->healthy_count = 0;
-            cache->arena_dropped += slot->bytes;
-        }
-    }
-    if (cache->arena_dropped > cache->arena_used / 2 || cache->arena_used > DNS_CACHE_BYTES / 2) {
-        dns_cache_flush(cache);
-    }
+    return a->nodes == b->nodes && a->services == b->services;
 }
 
 void dns_cache_renew(struct dns_cache *cache, struct store_txn *txn)
 {
-    uint64_t versions[DNS_CACHE_VERSIONS];
+    struct dns_versions versions;
 
-    if (catalog_index_nodes(txn, &versions[0]) != 0 ||
-        catalog_index_services(txn, &versions[1]) != 0 ||
-        catalog_index_checks(txn, &versions[2]) != 0) {
+    if (cache->arena_dropped > cache->arena_used / 2 ||
+        (cache->arena_dropped > 0 && cache->arena_used > DNS_CACHE_BYTES / 2)) {
         dns_cache_flush(cache);
-        memset(cache->versions, 0xff, sizeof(cache->versions)); /* no index is that high */
+    }
+    if (cache->txn_id == store_read_id(txn)) {
         return;
     }
-    if (versions[0] != cache->versions[0] || versions[1] != cache->versions[1]) {
+    cache->txn_id = store_read_id(txn);
+    if (catalog_index_nodes(txn, &versions.nodes) != 0 ||
+        catalog_index_services(txn, &versions.services) != 0 ||
+        catalog_index_checks(txn, &versions.checks) != 0) {
         dns_cache_flush(cache);
-    } else if (versions[2] != cache->versions[2]) {
-        cache_drop_changed(cache, txn);
+        memset(&cache->versions, 0xff, sizeof(cache->versions)); /* no index is that high */
+        return;
     }
-    memcpy(cache->versions, versions, sizeof(versions));
+    /* Each service is checked when it is asked for. But the names of addresses depend on all nodes,
+     * and a cache that fills up may hold services that are gone. */
+    if (!versions_alike(&versions, &cache->versions)) {
+        if (cache->reverse >= DNS_REVERSE_KEPT || cache->slot_count == DNS_CACHE_SERVICES_MAX ||
+            cache->arena_used > DNS_CACHE_BYTES / 2) {
+            dns_cache_flush(cache);
+        }
+        cache->reverse = DNS_REVERSE_UNASKED;
+    }
+    cache->versions = versions;
 }
 
 static size_t cache_index(const struct dns_cache *cache, uint32_t hash, struct slice service)
@@ -120,13 +118,20 @@ void dns_cache_note(struct dns_cache *cache, struct slice service, size_t count)
     struct dns_cache_slot *slot = &cache->slots[cache_index(cache, hash, service)];
     struct slice name = service;
 
-    if (slot->generation == cache->generation || count == 0 ||
-        cache->slot_count == DNS_CACHE_SERVICES_MAX || !cache_copy(cache, &name)) {
+    if (slot->generation == cache->generation) {
+        assert(slot->instances == NULL);
+        slot->instance_count = count;
+        return;
+    }
+    if (count == 0 || cache->slot_count == DNS_CACHE_SERVICES_MAX || !cache_copy(cache, &name)) {
         return;
     }
     cache->slot_count++;
-    *slot = (struct dns_cache_slot){
-        .generation = cache->generation, .hash = hash, .service = name, .instance_count = count};
+    *slot = (struct dns_cache_slot){.generation = cache->generation,
+                                    .hash = hash,
+                                    .service = name,
+                                    .instance_count = count,
+                                    .versions = cache->versions};
 }
 
 static struct dns_name *cache_labels(struct dns_cache *cache, const uint8_t *labels, size_t size,
@@ -349,6 +354,16 @@ static bool cache_read(struct dns_cache *cache, struct dns_resolver *r,
     return true;
 }
 
+static void cache_list_healthy(const struct dns_resolver *r, struct dns_cache_slot *slot)
+{
+    slot->healthy_count = 0;
+    for (size_t i = 0; i < slot->instance_count; i++) {
+        if (dns_instance_is_healthy(r, &slot->instances[i])) {
+            slot->healthy[slot->healthy_count++] = &slot->instances[i];
+        }
+    }
+}
+
 /* Keeps all instances of the service; when there is no room, none. */
 static void cache_fill(struct dns_cache *cache, struct dns_resolver *r, struct dns_cache_slot *slot)
 {
@@ -365,14 +380,73 @@ static void cache_fill(struct dns_cache *cache, struct dns_resolver *r, struct d
         return;
     }
     keep_compare(cache, list, count);
-    for (size_t i = 0; i < count; i++) {
-        if (dns_instance_is_healthy(r, &list[i])) {
-            healthy[slot->healthy_count++] = &list[i];
-        }
-    }
     slot->instances = list;
     slot->healthy = healthy;
     slot->bytes = cache->arena_used - arena_used;
+    cache_list_healthy(r, slot);
+}
+
+/* --- following the catalog --- */
+
+struct recheck {
+    struct dns_resolver *r;
+    struct dns_cache_slot *slot;
+};
+
+/* Reads again how the service's instances on one node are. They are kept in the order of nodes. */
+static bool cache_recheck_node(void *context, struct slice node)
+{
+    const struct recheck *recheck = context;
+    struct dns_instance *at = recheck->slot->instances;
+    const struct dns_instance *const end = at + recheck->slot->instance_count;
+    struct dns_reading reading;
+    struct dns_instance now;
+
+    for (const struct dns_instance *high = end; at < high;) {
+        struct dns_instance *middle = at + (high - at) / 2;
+
+        if (slice_compare_nocase(middle->node, node) < 0) {
+            at = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    if (dns_reading_begin(&reading, recheck->r, recheck->slot->service) != 0) {
+        return false;
+    }
+    int rc = catalog_instances_seek(&reading.scan, node);
+
+    for (; rc == 0 && at < end && slice_equal_nocase(at->node, node); at++) {
+        rc = dns_reading_next(&reading, recheck->r, &now);
+        if (rc == 0) {
+            at->state = now.state;
+            at->weight = now.weight;
+        }
+    }
+    catalog_scan_end(&reading.scan);
+    return rc == 0 && !recheck->r->failed;
+}
+
+/* The catalog has changed: brings the kept instances up to date. False: they must be read anew. */
+static bool cache_follow(struct dns_resolver *r, struct dns_cache_slot *slot, bool alike)
+{
+    struct recheck recheck = {r, slot};
+    const uint64_t index = slot->index;
+
+    /* A mirror may have given up the service, which its index does not tell. */
+    if ((!alike && r->view.mirror != NULL) ||
+        catalog_index_service(r->txn, slot->service, &slot->index) != 0) {
+        return false;
+    }
+    if (slot->index == index) {
+        return true;
+    }
+    if (!alike ||
+        !catalog_checks_changed(r->txn, slot->versions.checks, cache_recheck_node, &recheck)) {
+        return false;
+    }
+    cache_list_healthy(r, slot);
+    return true;
 }
 
 /* The second question for a service, in one state of the catalog, makes its instances be kept:
@@ -386,7 +460,19 @@ const struct dns_cache_slot *dns_cache_get(struct dns_cache *cache, struct dns_r
     if (slot->generation != cache->generation) {
         return NULL;
     }
-    if (slot->instances == NULL && !slot->refused) {
+    const bool alike = versions_alike(&slot->versions, &cache->versions);
+
+    if (slot->instances != NULL && (!alike || slot->versions.checks != cache->versions.checks) &&
+        !cache_follow(r, slot, alike)) {
+        slot->instances = NULL;
+        cache->arena_dropped += slot->bytes;
+    }
+    slot->versions = cache->versions;
+    if (slot->instances == NULL && !alike) {
+        slot->instance_count = 0;
+        slot->refused = false;
+    }
+    if (slot->instances == NULL && slot->instance_count > 0 && !slot->refused) {
         cache_fill(cache, r, slot);
     }
     return slot->instances == NULL ? NULL : slot;

@@ -174,15 +174,19 @@ struct dns_instance {
     struct dns_kept *kept; /* NULL: read for this question */
 };
 
-/* Instances of services, decoded, valid as long as the catalog stays as it is: the indexes of its
- * tables tell, so that writes of keys and sessions flush nothing. One thread's alone. */
+/* Instances of services, decoded, valid as long as the service stays as it is: the catalog's
+ * indexes tell. Changes of checks are followed node by node. One thread's alone. */
 enum {
     DNS_CACHE_SERVICES_MAX = 512,
     DNS_CACHE_SLOTS = 2 * DNS_CACHE_SERVICES_MAX, /* a power of two */
     DNS_CACHE_BYTES = 16 << 20,
-    DNS_CACHE_KEYS = 1 << 17, /* twice the instances that there is room for; a power of two */
-    DNS_CACHE_VERSIONS = 3,
+    DNS_CACHE_KEYS = 1 << 17,    /* twice the instances that there is room for; a power of two */
     DNS_REVERSE_SLOTS = 1 << 14, /* a power of two */
+};
+
+/* The indexes of the catalog's tables. */
+struct dns_versions {
+    uint64_t nodes, services, checks;
 };
 
 struct dns_cache_slot {
@@ -191,8 +195,9 @@ struct dns_cache_slot {
     struct slice service;
     bool refused;                   /* there was no room */
     struct dns_instance *instances; /* NULL: not kept so far */
-    size_t instance_count;
-    struct dns_instance **healthy; /* those of them that may be told */
+    size_t instance_count;          /* 0: they must be counted anew */
+    struct dns_versions versions;   /* for which all this is known to hold */
+    struct dns_instance **healthy;  /* those of them that may be told */
     size_t healthy_count;
     uint64_t index; /* of the service, when they were read */
     size_t bytes;   /* that they take of the arena */
@@ -207,7 +212,8 @@ struct dns_reverse {
 
 struct dns_cache {
     uint64_t generation;
-    uint64_t versions[DNS_CACHE_VERSIONS];
+    struct dns_versions versions;
+    uint64_t txn_id; /* in which they were read */
     size_t slot_count;
     size_t arena_used;
     size_t arena_dropped; /* of that: instances that are kept no more */

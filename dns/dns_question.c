@@ -43,10 +43,13 @@ static int suffix_begins_at(const uint8_t *lower, const struct dns_name_text *na
  * more it shows for one. */
 static size_t escape_bytes(uint8_t byte)
 {
+    static const bool special['~' + 1] = {['.'] = true, ['\''] = true, ['('] = true, [')'] = true,
+                                          [';'] = true, ['@'] = true,  ['"'] = true, ['\\'] = true};
+
     if (byte < '!' || byte > '~') {
         return sizeof("\\000") - 2;
     }
-    return strchr(".'();@\"\\", byte) != NULL ? 1 : 0;
+    return special[byte];
 }
 
 /* Joins labels [begin, end) with dots into `out`; returns the text. */

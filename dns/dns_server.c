@@ -4,6 +4,7 @@
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <poll.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
@@ -200,11 +201,6 @@ static void worker_turn(struct dns_worker *worker, const struct epoll_event *eve
         }
     }
     for (size_t i = 0; i < socket_count; i++) {
-        if (sockets[i]->kind == DNS_SOURCE_UDP) {
-            dns_udp_serve(worker, sockets[i]->fd);
-        }
-    }
-    for (size_t i = 0; i < socket_count; i++) {
         if (sockets[i]->kind == DNS_SOURCE_NOTICE) {
             uint64_t wakes;
 
@@ -232,11 +228,19 @@ static int sooner(int a, int b)
     return a < 0 || (b >= 0 && b < a) ? b : a;
 }
 
+/* UDP sockets are polled beside the epoll set of all others. Inside of it they would have a waiter
+ * for good, whom the kernel calls for each datagram that comes or leaves. */
 static void *worker_main(void *argument)
 {
     struct dns_worker *worker = argument;
     struct epoll_event events[DNS_EVENTS_MAX];
+    struct pollfd polled[DNS_ADDRESSES_MAX + 1];
+    const size_t udp_count = worker->socket_count;
 
+    for (size_t i = 0; i <= udp_count; i++) {
+        polled[i] =
+            (struct pollfd){i < udp_count ? worker->udp[i].fd : worker->epoll_fd, POLLIN, 0};
+    }
     while (!atomic_load(&worker->server->stopping)) {
         worker_read_clock(worker);
         worker_count_times(worker, DNS_COUNT_DOMAIN, DNS_COUNT_DOMAIN_TIMES, &worker->domain_seen);
@@ -248,16 +252,21 @@ static void *worker_main(void *argument)
         const int forward_ms = dns_forward_expire(worker);
         worker_reset_txn(worker); /* An idle thread pins no pages. */
         const int wait_ms = sooner(tcp_ms, sooner(mirror_ms, forward_ms));
-        const int count = epoll_wait(worker->epoll_fd, events, DNS_EVENTS_MAX, wait_ms);
 
-        if (count < 0) {
-            assert(errno == EINTR); /* The descriptors are ours. */
+        if (poll(polled, udp_count + 1, wait_ms) < 0) {
             continue;
         }
         worker_read_clock(worker);
         worker->turn_ns = worker->now_ns;
         worker_follow_config(worker);
-        worker_turn(worker, events, count);
+        if (polled[udp_count].revents != 0) {
+            worker_turn(worker, events, epoll_wait(worker->epoll_fd, events, DNS_EVENTS_MAX, 0));
+        }
+        for (size_t i = 0; i < udp_count; i++) {
+            if (polled[i].revents != 0) {
+                dns_udp_serve(worker, polled[i].fd);
+            }
+        }
     }
     worker_reset_txn(worker);
     if (worker->txn_open) { /* Here, because a reader's slot may belong to its thread. */
@@ -559,8 +568,7 @@ static int worker_init(struct dns_worker *worker, const struct dns_options *opti
                                     options->addresses[i], (unsigned)server->port);
         }
         worker->socket_count++;
-        if (worker_watch(worker, &worker->udp[i]) != 0 ||
-            worker_watch(worker, &worker->listeners[i]) != 0) {
+        if (worker_watch(worker, &worker->listeners[i]) != 0) {
             return errmsg_set_errno(err, DNS_EIO, "wait for DNS on %s", options->addresses[i]);
         }
     }

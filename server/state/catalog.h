@@ -145,6 +145,8 @@ int catalog_services_begin(struct catalog_scan *scan, struct store_txn *txn, str
 int catalog_services_next(struct catalog_scan *scan, struct catalog_service *out);
 /* Instances of one service name, by node and id, each with its node (`node` may be NULL). */
 int catalog_instances_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice service);
+/* Goes on with the instances on `node`, which must be a valid name, and those behind them. */
+int catalog_instances_seek(struct catalog_scan *scan, struct slice node);
 int catalog_instances_next(struct catalog_scan *scan, struct catalog_service *service,
                            struct catalog_node *node);
 /* The name of each instance of every service, in lower case; borrowed until the next step. Equal
@@ -167,6 +169,11 @@ int catalog_index_nodes(struct store_txn *txn, uint64_t *index);
 int catalog_index_services(struct store_txn *txn, uint64_t *index);
 int catalog_index_checks(struct store_txn *txn, uint64_t *index);
 int catalog_index_service(struct store_txn *txn, struct slice service, uint64_t *index);
+/* For caches: calls `each` with the nodes whose checks have changed since catalog_index_checks was
+ * `since`, some more than once, as long as it returns true. False: it did not, or there were more
+ * changes than the few dozen that are remembered. The name is the transaction's. */
+bool catalog_checks_changed(struct store_txn *txn, uint64_t since,
+                            bool (*each)(void *context, struct slice node), void *context);
 
 /* A registration: node and, optionally, a service and any number of checks, applied as a whole or
  * not at all. */

@@ -46,6 +46,11 @@ int catalog_scan_next(struct catalog_scan *scan, struct slice *key, struct slice
 #define CATALOG_INDEX_SERVICES SLICE_LITERAL("services")
 #define CATALOG_INDEX_CHECKS SLICE_LITERAL("checks")
 #define CATALOG_INDEX_EXTINCTION SLICE_LITERAL("service_last_extinction")
+/* In STORE_META, since only this server's caches need it: the checks' index (u64); then for each
+ * change, newest first, the index before it (u64) and its node (string). Cut off anywhere. */
+#define CATALOG_RECENT_CHECKS SLICE_LITERAL("recent-checks")
+/* The changes of that record; none if it does not end at `index`, as after a restore. */
+struct reader catalog_recent_checks_at(struct store_txn *txn, uint64_t index);
 /* One per service name that has instances: "service.", lower-case name. */
 #define CATALOG_INDEX_SERVICE_PREFIX SLICE_LITERAL("service.")
 bool catalog_index_key(struct catalog_key *key, struct slice service);

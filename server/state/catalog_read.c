@@ -318,6 +318,17 @@ int catalog_instances_begin(struct catalog_scan *scan, struct store_txn *txn, st
     return rc;
 }
 
+int catalog_instances_seek(struct catalog_scan *scan, struct slice node)
+{
+    struct catalog_key key;
+
+    assert(!scan->empty);
+    return catalog_key_begin(&key, slice_from(scan->prefix, scan->prefix_size - 1)) &&
+                   catalog_key_add(&key, node)
+               ? catalog_scan_seek(scan, catalog_key_slice(&key))
+               : STORE_ECORRUPT;
+}
+
 int catalog_instances_next(struct catalog_scan *scan, struct catalog_service *service,
                            struct catalog_node *node)
 {
@@ -458,6 +469,35 @@ int catalog_index_service(struct store_txn *txn, struct slice service, uint64_t 
     }
     *index = found;
     return 0;
+}
+
+struct reader catalog_recent_checks_at(struct store_txn *txn, uint64_t index)
+{
+    struct slice record = SLICE_EMPTY;
+
+    (void)store_get(txn, STORE_META, CATALOG_RECENT_CHECKS, &record); /* Failed: none are known. */
+    struct reader changes = reader_from(record);
+
+    return reader_u64(&changes) == index ? changes : reader_from(SLICE_EMPTY);
+}
+
+bool catalog_checks_changed(struct store_txn *txn, uint64_t since,
+                            bool (*each)(void *context, struct slice node), void *context)
+{
+    uint64_t index;
+
+    if (catalog_index_checks(txn, &index) != 0) {
+        return false;
+    }
+    for (struct reader changes = catalog_recent_checks_at(txn, index); index != since;) {
+        index = reader_u64(&changes);
+        const struct slice node = reader_string(&changes);
+
+        if (changes.failed || !each(context, node)) {
+            return false;
+        }
+    }
+    return true;
 }
 
 /* --- for sessions --- */

@@ -11,6 +11,9 @@
 /* Longest cause of a session's end: texts around one id. */
 enum { CAUSE_BYTES_MAX = CATALOG_NAME_BYTES_MAX + 64 };
 
+/* Small enough to share a page of LMDB with other records. */
+enum { RECENT_CHECKS_BYTES = 1900 };
+
 void catalog_change_init(struct catalog_change *change, struct store_txn *txn, uint64_t index,
                          struct session_stamp stamp, struct buffer *ended)
 {
@@ -216,6 +219,30 @@ void catalog_change_note_node(struct catalog_change *change, struct slice node)
     change_note(change, STORE_TOPIC_CHECK, node);
 }
 
+/* For catalog_checks_changed; before the checks' index moves. */
+static int change_remember_checks(struct catalog_change *change, struct slice node)
+{
+    struct buffer record = {0};
+    uint64_t before;
+    int rc = catalog_index_checks(change->txn, &before);
+
+    if (rc != 0) {
+        return rc;
+    }
+    const struct reader older = catalog_recent_checks_at(change->txn, before);
+
+    buffer_put_u64(&record, change->index);
+    buffer_put_u64(&record, before);
+    buffer_put_string(&record, node);
+    buffer_append(&record, older.at, (size_t)(older.end - older.at));
+    record.size = record.size < RECENT_CHECKS_BYTES ? record.size : RECENT_CHECKS_BYTES;
+    rc = record.failed
+             ? STORE_ENOMEM
+             : store_put(change->txn, STORE_META, CATALOG_RECENT_CHECKS, buffer_slice(&record));
+    buffer_deinit(&record);
+    return rc;
+}
+
 int catalog_change_finish(struct catalog_change *change, struct slice node)
 {
     int rc = change_end_by_checks(change, node);
@@ -229,6 +256,9 @@ int catalog_change_finish(struct catalog_change *change, struct slice node)
     if (rc == 0) {
         rc = change_table(change, change->services, CATALOG_INDEX_SERVICES, STORE_TOPIC_SERVICES,
                           node);
+    }
+    if (rc == 0 && change->checks) {
+        rc = change_remember_checks(change, node);
     }
     if (rc == 0) {
         rc = change_table(change, change->checks, CATALOG_INDEX_CHECKS, STORE_TOPIC_CHECK, node);

@@ -180,8 +180,8 @@ static void renew(void)
     dns_cache_renew(kept->cache, &fixture.txn);
 }
 
-/* Writes to anything but the catalog leave it, and names that nobody has take no room. */
-static void only_the_catalog_ends_it(void **state)
+/* Writes to anything but the service leave it, and names that nobody has take no room. */
+static void only_its_own_change_ends_it(void **state)
 {
     static uint8_t out[DNS_MESSAGE_BYTES_MAX];
     struct dns_zone *zone = dns_zone_new(&fixture.config);
@@ -212,35 +212,83 @@ static void only_the_catalog_ends_it(void **state)
     assert_int_equal(kept->cache->arena_used, used_bytes);
     store_read_end(&fixture.txn);
     dns_fixture_register(&fixture, &(struct dns_fixture_entry){
+                                       .node = "far", .address = "10.0.0.3", .service = "other"});
+    renew();
+    (void)answer(kept, zone, "steady.service.consul A", 0, false, 1, out);
+    assert_non_null(kept->list[0]->kept);
+    store_read_end(&fixture.txn);
+    dns_fixture_register(&fixture, &(struct dns_fixture_entry){
                                        .node = "n1", .address = "10.0.0.2", .service = "steady"});
     renew();
-    assert_int_equal(kept->cache->slot_count, 0);
+    (void)answer(kept, zone, "steady.service.consul A", 0, false, 1, out);
+    assert_null(kept->list[0]->kept);
     store_read_end(&fixture.txn);
     dns_zone_free(zone);
 }
 
-static void a_check_ends_only_what_it_concerns(void **state)
+enum { FLAPPING = 24 };
+
+/* Two instances of each of three services, on nodes whose names begin alike. */
+static void flap(unsigned which)
 {
-    static const char *const services[] = {"s0", "s1", "s2", "s3"};
+    static const char *const nodes[] = {"f", "F-1", "f_", "FZ"};
+    static const char *const ids[] = {"s0", "s1", "s2", "x0", "x1", "x2"};
+    static const char *const statuses[] = {"passing", "warning", "critical"};
+
+    dns_fixture_register(&fixture,
+                         &(struct dns_fixture_entry){.node = nodes[which / 6],
+                                                     .address = "10.0.0.9",
+                                                     .service = ids[which % 3],
+                                                     .id = ids[which % 6],
+                                                     .port = which,
+                                                     .weight_passing = 3,
+                                                     .weight_warning = 2,
+                                                     .check = statuses[below(3)],
+                                                     .node_check = statuses[below(3) * below(2)]});
+}
+
+static void checks_are_followed_without_reading_the_service_again(void **state)
+{
     struct dns_zone *zone = dns_zone_new(&fixture.config);
     struct dns_zone *other = dns_zone_new(&fixture.config);
-    unsigned spared = 0;
+
+    (void)state;
+    for (unsigned i = 0; i < FLAPPING; i++) {
+        flap(i);
+    }
+    dns_cache_flush(kept->cache);
+    for (unsigned round = 0; round <= 100; round++) {
+        /* The last round has more changes than the store remembers. */
+        for (unsigned i = round < 100 ? below(5) : 400; i > 0; i--) {
+            flap(below(FLAPPING));
+        }
+        expect_equal_answers(zone, other);
+        assert_int_equal(kept->cache->arena_dropped > 0, round == 100);
+    }
+    dns_zone_free(zone);
+    dns_zone_free(other);
+}
+
+/* A kept service misses any number of changes of any kind between two questions. */
+static void services_are_right_whenever_they_are_asked_for(void **state)
+{
+    struct dns_zone *zone = dns_zone_new(&fixture.config);
+    struct dns_zone *other = dns_zone_new(&fixture.config);
+    char question[32];
 
     (void)state;
     dns_cache_flush(kept->cache);
-    for (unsigned round = 0; round < 100; round++) {
-        const uint64_t generation = kept->cache->generation;
-
-        dns_fixture_register(&fixture, &(struct dns_fixture_entry){
-                                           .node = "flaps",
-                                           .address = "10.0.0.9",
-                                           .service = services[round % 4],
-                                           .check = round / 4 % 2 == 0 ? "passing" : "critical",
-                                           .node_check = below(9) == 0 ? "critical" : "passing"});
-        expect_equal_answers(zone, other);
-        spared += kept->cache->generation == generation;
+    for (unsigned round = 0; round < 3000; round++) {
+        if (below(8) > 0) {
+            flap(below(FLAPPING));
+        } else {
+            (below(3) == 0 ? deregister_any : register_any)();
+        }
+        (void)snprintf(question, sizeof(question), "s%u.service.consul SRV", below(5));
+        renew();
+        expect_equal_answer(zone, other, question, round);
+        store_read_end(&fixture.txn);
     }
-    assert_in_range(spared, 50, 99);
     dns_zone_free(zone);
     dns_zone_free(other);
 }
@@ -430,8 +478,9 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(answers_are_the_same_with_and_without),
-        cmocka_unit_test(only_the_catalog_ends_it),
-        cmocka_unit_test(a_check_ends_only_what_it_concerns),
+        cmocka_unit_test(only_its_own_change_ends_it),
+        cmocka_unit_test(checks_are_followed_without_reading_the_service_again),
+        cmocka_unit_test(services_are_right_whenever_they_are_asked_for),
         cmocka_unit_test(reverse_names_are_kept),
         cmocka_unit_test(large_services_are_kept),
         cmocka_unit_test(kept_names_behind_names_are_looked_at_within_a_bound),

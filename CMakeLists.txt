@@ -19,7 +19,7 @@ add_compile_options(-Wall -Wextra -Werror -Wshadow -Wconversion -Wstrict-prototy
                     -Wmissing-prototypes -Wpointer-arith -Wcast-qual -fno-common
                     -fstack-protector-strong)
 # Assertions stay on in release: a server that stops is repaired by its peers, a wrong answer is not.
-set(CMAKE_C_FLAGS_RELEASE "-O2 -g")
+set(CMAKE_C_FLAGS_RELEASE "-O2 -g -fno-plt -fno-math-errno")
 set(CMAKE_C_FLAGS_DEBUG "-O0 -g3")
 if(PROCONSUL_SANITIZE)
   add_compile_options(-fsanitize=${PROCONSUL_SANITIZE} -fno-omit-frame-pointer
@@ -110,6 +110,14 @@ add_executable(proconsul server/main.c)
 target_link_libraries(proconsul PRIVATE server)
 # Resolved at the start, its table of functions is read-only, and no later call searches all libraries.
 target_link_options(proconsul PRIVATE -Wl,-z,relro,-z,now)
+# The modules of the hot paths are optimized as one in the program. The tests link their plain code: that is quicker.
+if(CMAKE_BUILD_TYPE STREQUAL "Release" AND CMAKE_C_COMPILER_ID STREQUAL "GNU")
+  foreach(module raft kv session state dns)
+    target_compile_options(${module} PRIVATE -flto -ffat-lto-objects)
+  endforeach()
+  target_link_options(proconsul PRIVATE -flto=auto)
+  add_link_options(-fno-lto)
+endif()
 include(server/package/package.cmake)
 
 if(PROCONSUL_TESTS)

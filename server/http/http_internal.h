@@ -236,9 +236,12 @@ struct http_shared {
     struct http_read_result result; /* its body is empty */
 };
 
+enum { HTTP_ROUTE_SLOTS = 509 };
+
 struct http_server {
     struct http_options options;
-    uv_loop_t *loop; /* of the options, as all below it */
+    const struct http_route *routes[HTTP_ROUTE_SLOTS]; /* options.routes, hashed by path */
+    uv_loop_t *loop;                                   /* of the options, as all below it */
     struct stream_listener listeners[HTTP_LISTENERS_MAX];
     size_t listener_count;
     size_t plain_count; /* the first ones; the others are for HTTPS */
@@ -430,6 +433,8 @@ void http_limit_refund(struct http_request *request);
 
 /* --- http_routes.c --- */
 const struct http_route *http_route_find(const struct http_server *http, struct slice path);
+/* Borrows the tables, as http_options.routes. Of two endpoints with one path the first counts. */
+void http_routes_set(struct http_server *http, const struct http_route *const *tables);
 /* Finds the endpoint, and makes all checks that need no body. False: it has answered. */
 bool http_route_check(struct http_request *request);
 void http_route_dispatch(struct http_request *request);

@@ -7,39 +7,57 @@
 
 #include "server/http/http_internal.h"
 
-/* How many bytes the endpoint's path and this one begin with in common. */
-static size_t route_common(const struct http_route *route, struct slice path)
-{
-    size_t size = 0;
+enum { ROUTE_PATH_BYTES = 48 }; /* no endpoint has a longer path */
 
-    while (size < path.size && route->path[size] != '\0' && route->path[size] == path.data[size]) {
-        size++;
+/* Where the endpoint with this path stands in http->routes, or is to be put. */
+static size_t route_place(const struct http_server *http, struct slice path)
+{
+    size_t at = 0;
+
+    for (size_t i = 0; i < path.size; i++) {
+        at = at * 31 + (uint8_t)path.data[i];
     }
-    return size;
+    at %= HTTP_ROUTE_SLOTS;
+    while (http->routes[at] != NULL &&
+           !slice_equal(path, slice_from_text(http->routes[at]->path))) {
+        at = (at + 1) % HTTP_ROUTE_SLOTS; /* Half of the slots stay empty, so this ends. */
+    }
+    return at;
 }
 
-/* NULL: there is no such endpoint. */
-const struct http_route *http_route_find(const struct http_server *http, struct slice path)
+void http_routes_set(struct http_server *http, const struct http_route *const *tables)
 {
-    const struct http_route *const *tables = http->options.routes;
-    const struct http_route *best = NULL;
-    size_t best_size = 0;
+    size_t count = 0;
 
-    if (slice_starts_with(path, slice_from_text(tables[0]->path))) {
-        return tables[0]; /* Most requests are for this one, and none lies below it. */
-    }
+    http->options.routes = tables;
+    memset(http->routes, 0, sizeof(http->routes));
     for (; *tables != NULL; tables++) {
-        for (const struct http_route *route = *tables; route->path != NULL; route++) {
-            const size_t size = route_common(route, path);
+        for (const struct http_route *route = *tables; route->path != NULL; route++, count++) {
+            const size_t at = route_place(http, slice_from_text(route->path));
 
-            if (size > best_size && route->path[size] == '\0' &&
-                (size == path.size || route->path[size - 1] == '/')) {
-                best = route;
-                best_size = size;
-            }
+            assert(count < HTTP_ROUTE_SLOTS / 2);
+            assert(strlen(route->path) <= ROUTE_PATH_BYTES);
+            http->routes[at] = http->routes[at] != NULL ? http->routes[at] : route;
         }
     }
-    return best;
+}
+
+/* The endpoint with this path, else the longest that ends in a slash and begins it; or NULL. */
+const struct http_route *http_route_find(const struct http_server *http, struct slice path)
+{
+    const struct http_route *route = NULL;
+
+    if (slice_starts_with(path, slice_from_text(http->options.routes[0]->path))) {
+        return http->options
+            .routes[0]; /* Most requests are for this one, and none lies below it. */
+    }
+    for (size_t size = path.size < ROUTE_PATH_BYTES ? path.size : ROUTE_PATH_BYTES;
+         size > 0 && route == NULL; size--) {
+        if (size == path.size || path.data[size - 1] == '/') {
+            route = http->routes[route_place(http, slice_from(path.data, size))];
+        }
+    }
+    return route;
 }
 
 /* The raw query of the current request, without its question mark; its data is NULL if there is
@@ -86,20 +104,15 @@ static bool path_is_clean(struct slice path)
  * such requests there, even if a shorter prefix matches the path. */
 static bool route_lacks_slash(const struct http_server *http, struct slice path)
 {
-    bool found = false;
+    char slashed[ROUTE_PATH_BYTES];
 
-    for (const struct http_route *const *table = http->options.routes; *table != NULL; table++) {
-        for (const struct http_route *route = *table; route->path != NULL; route++) {
-            if (route_common(route, path) < path.size) {
-                continue;
-            }
-            if (route->path[path.size] == '\0') {
-                return false;
-            }
-            found = found || strcmp(route->path + path.size, "/") == 0;
-        }
+    if (path.size == 0 || path.size >= sizeof(slashed) ||
+        http->routes[route_place(http, path)] != NULL) {
+        return false;
     }
-    return found;
+    memcpy(slashed, path.data, path.size);
+    slashed[path.size] = '/';
+    return http->routes[route_place(http, slice_from(slashed, path.size + 1))] != NULL;
 }
 
 /* Whether the path names something that exists, as it is. */
@@ -143,9 +156,9 @@ static bool route_redirect_slash(struct http_request *request, const struct http
 
     const struct http_server *http = request->conn->http;
 
-    /* No endpoint lies below the first one, and a path that is an endpoint lacks nothing. */
+    /* No endpoint lies below the first one. */
     if (route == http->options.routes[0] ||
-        (route != NULL && strlen(route->path) == request->path.size) ||
+
         !route_lacks_slash(http, request->path)) {
         return false;
     }

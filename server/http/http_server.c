@@ -506,6 +506,7 @@ int http_server_new(const struct http_options *options, struct http_server **out
         return errmsg_set(err, UV_ENOMEM, "no memory for the HTTP server");
     }
     http->options = *options;
+    http_routes_set(http, options->routes);
     http->loop = options->loop;
     http->timer_due_ms = UINT64_MAX;
     http->date_s = -1;

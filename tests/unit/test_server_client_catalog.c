@@ -54,7 +54,7 @@ static int host_setup(void **state)
         tables[count] = fake_routes[count];
     }
     tables[count] = v1_routes_internal;
-    host->http.server.http->options.routes = tables;
+    http_routes_set(host->http.server.http, tables);
 
     const struct upstream_options options = {
         .loop = &host->http.loop, .datacenter = "dc1", .node_name = "agent1", .hold_ms = 600};

@@ -32,7 +32,7 @@ static int agents_setup(void **state)
         count++;
     }
     tables[count] = agents_routes;
-    fixture->server.http->options.routes = tables;
+    http_routes_set(fixture->server.http, tables);
     return 0;
 }
 
@@ -275,7 +275,7 @@ static void others_find_nothing_there(void **state)
     static const struct http_route *const tables[] = {v1_routes_kv, v1_routes_internal, NULL};
     struct buffer out = {0};
 
-    fixture->server.http->options.routes = tables;
+    http_routes_set(fixture->server.http, tables);
     assert_int_equal(ask(fixture, "GET", "/v1/internal/node/node1", SLICE_EMPTY, &out), 404);
     assert_int_equal(ask(fixture, "PUT", "/v1/internal/catalog", SLICE_LITERAL("x"), &out), 404);
     buffer_deinit(&out);

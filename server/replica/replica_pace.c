@@ -18,6 +18,7 @@ enum {
     PACE_NOTICE_US_MAX = 650, /* from a commit until a busy leader has sent it to all followers */
     PACE_ENTRIES_US = 1000,   /* followers outside the quorum get entries so much later, */
     PACE_ROUNDS_US = 5000,    /* and the rounds of consistent reads */
+    PACE_ENTRIES_MANY = 32,   /* in one message are worth a sync: all followers get them at once */
     PACE_BUSY_US = 400,  /* between an answer and the next write: with less, the leader is busy */
     PACE_ANSWER_US = 12, /* to apply a write and answer its client, roughly */
     PACE_READS_MANY = 8, /* in one question: the next reads gather until it is answered */
@@ -220,7 +221,7 @@ uint64_t replica_pace_due_ns(struct replica *replica, const struct raft_message 
 
     follower->told_index = message->commit_index;
     follower->sent_ns = uv_hrtime();
-    if (before.told_index < before.awaited_index ||
+    if (before.told_index < before.awaited_index || message->entry_count >= PACE_ENTRIES_MANY ||
         (message->round != 0 && pace_is_needed(replica, follower))) {
         return PEERS_AT_ONCE;
     }

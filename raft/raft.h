@@ -280,7 +280,7 @@ struct raft_options {
     size_t uncommitted_max;  /* entries proposed and not committed, before RAFT_EBUSY */
     /* Index of the last entry of first..last whose payloads together fit `bytes_max`, at least
      * `first`. Asked of the host because the core holds no payloads; must depend on the log only.
-     * All of them were handed to the host by earlier updates.     */
+     * All of them were handed to the host by earlier updates. */
     raft_index (*batch_end)(void *host, raft_index first, raft_index last, size_t bytes_max);
     void *host;
 };

@@ -2,8 +2,7 @@
  *
  * The log makes a write durable; the store's commit only shows it to readers, and costs as much as
  * twenty writes. So the transaction stays open for further batches until somebody could tell the
- * difference: the loop commits it before it reads, and at once if it holds what DNS threads read.
- */
+ * difference: the loop commits it before it reads, and at once if DNS threads need it. */
 
 #include <assert.h>
 #include <string.h>
@@ -15,8 +14,8 @@
 enum {
     REPLACE_REST_FACTOR = 4, /* after a failed try to replace the state: times its duration */
     APPLY_OPEN_MS_MAX = 10,  /* for which applied writes that nobody reads stay in memory */
-    APPLY_OPEN_BYTES_MAX = 64 * 1024, /* of such writes */
-    APPLY_OPEN_PAGES_MAX = 56,        /* that they change: LMDB keeps that memory for good */
+    APPLY_OPEN_BYTES_MAX = 64 * 1024, /* of applied writes that stay in memory */
+    APPLY_OPEN_PAGES_MAX = 56,        /* of changed keys in memory: LMDB never frees them */
     /* Other threads read these tables only after replica_read. */
     APPLY_LOOP_TABLES = 1 << STORE_INDEX | 1 << STORE_KV | 1 << STORE_TOMBSTONE |
                         1 << STORE_LOCK_DELAY | 1 << STORE_SESSION | 1 << STORE_SESSION_NODE |

@@ -2,8 +2,8 @@
  *
  * A message costs its receiver a wake-up, a sync and a transaction, however little it holds. So the
  * leader gathers writes while a batch is on its way, and hurries only to the followers that make
- * its quorum. To Raft all this is a network with a little delay. A leader that is not busy delays
- * nothing. */
+ * its quorum. Reads gather likewise. To Raft all this is a network with a little delay. A leader
+ * that is not busy delays nothing. */
 
 #include <stdlib.h>
 #include <sys/timerfd.h>

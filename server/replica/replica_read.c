@@ -226,8 +226,7 @@ void replica_read_turn(struct replica *replica)
         return;
     }
     if (replica->pace.reads_ns > uv_hrtime()) {
-        /* The next pass of the loop asks for the queued reads, and for the answered clients' next.
-         */
+        /* Ask in the loop's next pass: by then the answered clients have sent new reads. */
         if (read_serve(replica)) {
             replica->pace.reads_ns = 0;
             replica_wake(replica);

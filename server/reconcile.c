@@ -328,7 +328,8 @@ static void reconcile_on_timer(uv_timer_t *timer)
 
     assert(reconcile->running);
     reconcile_all(reconcile);
-    reconcile_schedule(reconcile, reconcile->wake_ms);
+    /* Always in the future: the loop must get to its sockets between two calls. */
+    reconcile_schedule(reconcile, reconcile->wake_ms + 1);
 }
 
 void reconcile_soon(struct reconcile *reconcile)

@@ -808,6 +808,9 @@ void agent_sync_on_timer(uv_timer_t *timer)
     }
     if (now_ms >= agent->full_due_ms && agent->fetch == NULL) {
         agent_fetch_start(agent);
+    } else if (now_ms >= agent->full_due_ms) { /* A write has failed during a comparison. */
+        agent->fetch_again = true;
+        agent->full_due_ms = UINT64_MAX;
     }
     uint64_t due_ms = agent_sync_release_outputs(agent, now_ms);
     if (agent->compared) {
@@ -818,7 +821,8 @@ void agent_sync_on_timer(uv_timer_t *timer)
     due_ms = settle_ms < due_ms ? settle_ms : due_ms;
     due_ms = agent->full_due_ms < due_ms ? agent->full_due_ms : due_ms;
     if (due_ms != UINT64_MAX && !uv_is_active((uv_handle_t *)timer)) {
-        agent_sync_schedule(agent, due_ms);
+        /* Always in the future: the loop must get to its sockets between two calls. */
+        agent_sync_schedule(agent, due_ms > now_ms ? due_ms : now_ms + 1);
     }
 }
 

@@ -858,6 +858,29 @@ static void the_agent_can_go_with_commands_on_their_way(void **state)
     fixture->http.replica.hold = false;
 }
 
+/* Without a leader, a write fails while the catalog is being read, and makes the next comparison
+ * due. The timer then set itself for a time in the past, again and again: the process hung. */
+static void a_comparison_that_is_due_during_another_waits_for_it(void **state)
+{
+    struct fixture *fixture = *state;
+    struct agent *agent = fixture->agent;
+
+    settle(fixture);
+    fixture->http.replica.hold = true;
+    for (int i = 0; i < 2; i++) {
+        agent->full_due_ms = 0;
+        (void)uv_timer_stop(&agent->sync_timer);
+        agent_sync_on_timer(&agent->sync_timer);
+    }
+    const bool spins = uv_is_active((uv_handle_t *)&agent->sync_timer) &&
+                       uv_timer_get_due_in(&agent->sync_timer) == 0;
+
+    agent->full_due_ms = UINT64_MAX; /* So that a failure does not hang the test. */
+    fixture->http.replica.hold = false;
+    assert_false(spins);
+    assert_true(agent->fetch_again);
+}
+
 static void on_settled(void *host)
 {
     ++*(int *)host;
@@ -919,6 +942,7 @@ int main(void)
         TEST(a_change_can_be_waited_for_until_it_is_on_disk),
         TEST(nobody_waits_for_a_catalog_out_of_reach),
         TEST(the_agent_can_go_with_commands_on_their_way),
+        TEST(a_comparison_that_is_due_during_another_waits_for_it),
         TEST(who_was_cut_off_is_settled_when_the_catalog_has_what_is_true),
     };
 

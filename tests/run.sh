@@ -100,7 +100,7 @@ check_format() {
 
 check_tidy() {
     find raft kv session dns server -name '*.c' |
-        xargs -P "$jobs" -n 4 clang-tidy --quiet -p build/release >"$logs/tidy-all.log" 2>&1
+        xargs -P "$jobs" -n 4 clang-tidy --quiet --extra-arg=-Wno-ignored-optimization-argument -p build/release >"$logs/tidy-all.log" 2>&1
     status=$?
     grep ' error: ' "$logs/tidy-all.log" | sed "s|^$root/|FAIL |" | sort -u
     return $status

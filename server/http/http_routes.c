@@ -45,11 +45,11 @@ void http_routes_set(struct http_server *http, const struct http_route *const *t
 /* The endpoint with this path, else the longest that ends in a slash and begins it; or NULL. */
 const struct http_route *http_route_find(const struct http_server *http, struct slice path)
 {
+    const struct http_route *const first = http->options.routes[0];
     const struct http_route *route = NULL;
 
-    if (slice_starts_with(path, slice_from_text(http->options.routes[0]->path))) {
-        return http->options
-            .routes[0]; /* Most requests are for this one, and none lies below it. */
+    if (slice_starts_with(path, slice_from_text(first->path))) {
+        return first; /* Most requests are for this one, and none lies below it. */
     }
     for (size_t size = path.size < ROUTE_PATH_BYTES ? path.size : ROUTE_PATH_BYTES;
          size > 0 && route == NULL; size--) {
@@ -157,9 +157,7 @@ static bool route_redirect_slash(struct http_request *request, const struct http
     const struct http_server *http = request->conn->http;
 
     /* No endpoint lies below the first one. */
-    if (route == http->options.routes[0] ||
-
-        !route_lacks_slash(http, request->path)) {
+    if (route == http->options.routes[0] || !route_lacks_slash(http, request->path)) {
         return false;
     }
     buffer_append_slice(&path, request->path);

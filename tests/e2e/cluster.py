@@ -171,6 +171,15 @@ class Server:
         self.process = None
         return status
 
+    def pause(self):
+        """SIGSTOP; returns when all threads stand still. The kernel gives the signal to one of them, and the others go on
+        answering until that one has had a core."""
+        self.process.send_signal(signal.SIGSTOP)
+        assert os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT).si_code == os.CLD_STOPPED
+
+    def resume(self):
+        self.process.send_signal(signal.SIGCONT)
+
     def log(self):
         with open(self.log_path, encoding="utf-8", errors="replace") as file:
             return file.read()

@@ -4,7 +4,6 @@ import glob
 import json
 import os
 import re
-import signal
 import subprocess
 
 import dns.message
@@ -140,11 +139,11 @@ def test_a_follower_asks_before_it_calls_a_token_unknown(cluster):
     leader = cluster.wait_leader()
     follower = next(server for server in cluster.servers if server is not leader)
     for path, method in [("/v1/agent/self", "GET"), ("/v1/kv/a", "PUT"), ("/v1/kv/a?stale", "GET")] * 10:
-        follower.process.send_signal(signal.SIGSTOP)
+        follower.pause()
         try:
             token = grant(leader, 'agent_prefix "" { policy = "read" } key "a" { policy = "write" }')
         finally:
-            follower.process.send_signal(signal.SIGCONT)
+            follower.resume()
         assert status(follower, path, token, method) == 200
 
 

@@ -6,7 +6,6 @@ the test mounts and unmounts.
 import json
 import os
 import re
-import signal
 import subprocess
 import threading
 import time
@@ -260,13 +259,13 @@ def test_a_stuck_follower_costs_little_memory_and_no_time():
         for number in range(8):
             assert leader.put("warm%d" % number, value)
         before = leader.memory_mib()
-        stuck.process.send_signal(signal.SIGSTOP)
+        stuck.pause()
         try:
             for number in range(400):  # 100 MiB
                 assert leader.put("k%d" % (number % 20), value)
             grown = leader.memory_mib() - before
         finally:
-            stuck.process.send_signal(signal.SIGCONT)
+            stuck.resume()
         assert grown < 48, "the leader grew by %d MiB" % grown
         cluster.wait_equal(120)
 

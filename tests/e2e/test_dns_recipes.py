@@ -9,7 +9,6 @@ import functools
 import json
 import os
 import re
-import signal
 import socket
 import socketserver
 import tempfile
@@ -222,12 +221,12 @@ def ask_through_all(port_of, function):
 def silent(servers):
     """They neither answer nor refuse, as when their hosts are cut off."""
     for server in servers:
-        server.process.send_signal(signal.SIGSTOP)
+        server.pause()
     try:
         yield
     finally:
         for server in servers:
-            server.process.send_signal(signal.SIGCONT)
+            server.resume()
 
 
 def test_one_silent_server_costs_no_answers(cluster, port_of):
@@ -254,6 +253,8 @@ def test_answers_come_back_with_the_servers(cluster, port_of):
                 return dns.query.udp(question, "127.0.0.1", 2, port).answer
         wait_for("an answer through " + name, answer, 30)
 
+    for name in RESOLVERS:
+        port_of(name)  # A resolver counts as started when it answers, and for that it needs the servers.
     with silent(cluster.servers):
         ask_through_all(port_of, fails)
     ask_through_all(port_of, answers)

@@ -7,7 +7,6 @@ import base64
 import json
 import os
 import random
-import signal
 import threading
 import time
 
@@ -122,12 +121,12 @@ def inject(cluster, counts):
         if not cluster.worsen(kind.split()[0], victim):
             counts[kind] -= 1
     else:
-        victim.process.send_signal(signal.SIGSTOP)
+        victim.pause()
     time.sleep(random.uniform(0.5, 4))
     if kind == "kill":
         victim.start()
     elif kind.startswith("pause"):
-        victim.process.send_signal(signal.SIGCONT)
+        victim.resume()
     elif kind.startswith(("lossy", "slow")):
         cluster.mend(victim)
     cluster.heal()

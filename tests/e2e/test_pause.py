@@ -3,12 +3,11 @@ import base64
 import itertools
 import json
 import os
-import signal
 import socket
 import subprocess
 import time
 
-from cluster import HTTP_PORT, PATIENT, ROOT, Cluster, wait_for
+from cluster import HTTP_PORT, PATIENT, ROOT, Cluster, Server, wait_for
 
 
 def ask_while_stopped(server, request):
@@ -47,14 +46,14 @@ def test_a_leader_that_was_stopped_never_answers_with_an_old_value():
         for turn in range(3):
             leader = cluster.wait_leader()
             leader.store("k", "old-%d" % turn)
-            leader.process.send_signal(signal.SIGSTOP)
+            leader.pause()
             others = [server for server in cluster.servers if server is not leader]
             wait_for("a write through the others",
                      lambda: others[0].put("k", "new-%d" % turn), 60)
             time.sleep(3)
             waiting = [ask_while_stopped(leader, "GET /v1/kv/k" + query)
                        for query in ["", "?consistent"] * 10]
-            leader.process.send_signal(signal.SIGCONT)
+            leader.resume()
             for connection in waiting:
                 status, body = answer_of(connection)
                 assert status in (200, 500), body
@@ -66,10 +65,10 @@ def test_a_renewal_that_waits_in_a_stopped_server_saves_its_session():
         server = cluster.servers[0]
         cluster.wait_members()
         session = create_session(server, "10s")
-        server.process.send_signal(signal.SIGSTOP)
+        server.pause()
         time.sleep(22)  # More than twice the TTL.
         waiting = ask_while_stopped(server, "PUT /v1/session/renew/" + session)
-        server.process.send_signal(signal.SIGCONT)
+        server.resume()
         status, body = answer_of(waiting)
         assert status == 200, body
         assert server.get_json("/v1/session/info/" + session)
@@ -83,13 +82,13 @@ def test_sessions_that_are_renewed_elsewhere_outlive_a_stopped_leader():
         cluster.wait_members()
         session = create_session(leader, "10s")
         other = [server for server in cluster.servers if server is not leader][0]
-        leader.process.send_signal(signal.SIGSTOP)
+        leader.pause()
         end = time.monotonic() + 25  # More than twice the TTL.
         while time.monotonic() < end:
             status, _, body = other.request("PUT", "/v1/session/renew/" + session)
             assert status == 200, body
             time.sleep(5)
-        leader.process.send_signal(signal.SIGCONT)
+        leader.resume()
         for _ in range(5):
             assert other.get_json("/v1/session/info/" + session)
             time.sleep(1)
@@ -101,9 +100,9 @@ def test_a_busy_leader_goes_on_without_any_two_followers():
         leader = cluster.wait_leader()
         clients = [os.path.join(ROOT, "build", "release", "tests", "bench_clients"), leader.address, str(HTTP_PORT), "16", "200", "put", "100", "1"]
         for pair in itertools.combinations([server for server in cluster.servers if server is not leader], 2):
-            for number in (signal.SIGSTOP, signal.SIGCONT):
+            for change in (Server.pause, Server.resume):
                 for server in pair:
-                    server.process.send_signal(number)
+                    change(server)
                 subprocess.run(clients, timeout=60, check=True)
                 assert leader.get_json("/v1/kv/bench/put/0-1?consistent")
         cluster.wait_equal()

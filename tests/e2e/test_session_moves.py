@@ -1,7 +1,6 @@
 """Sessions and their locks when servers die: what a session does not depend on does not end it, and a new leader keeps what it was
 promised."""
 import json
-import signal
 import time
 
 from cluster import PATIENT, Cluster, wait_for
@@ -46,7 +45,7 @@ def test_a_session_with_an_empty_check_list_lives_on_when_its_server_loses_the_n
         bound = create(home)
         node = leader.get_json("/v1/session/info/" + free)[0]["Node"]
         assert acquire(leader, "free", free)
-        home.process.send_signal(signal.SIGSTOP)
+        home.pause()
         try:
             end = time.monotonic() + 60
             while not unreachable(leader, node):
@@ -62,7 +61,7 @@ def test_a_session_with_an_empty_check_list_lives_on_when_its_server_loses_the_n
             assert there(leader, free)
             assert leader.get_json("/v1/kv/free")[0]["Session"] == free
         finally:
-            home.process.send_signal(signal.SIGCONT)
+            home.resume()
 
 
 def test_a_new_leader_keeps_lock_delays_and_gives_sessions_their_ttl_anew():

@@ -115,6 +115,8 @@ def tally(kind, arguments):
             if name in again and not again[name].failed:
                 told("UNSTEADY", name, outcomes[name])
                 outcomes[name] = again[name]
+            elif name in again and again[name].why != outcomes[name].why:
+                told("FAIL", name + ", alone", again[name])
     for name, outcome in outcomes.items():
         if outcome.failed:
             told("FAIL", name, outcome)

@@ -58,6 +58,12 @@ def test_what_passes_alone_fails_no_run(tmp_path):
         "UNSTEADY sockets_flaky: error: too early", "1 passed, 0 failed"])
 
 
+def test_another_reason_of_the_second_run_is_told_too(tmp_path):
+    ctest_folder(tmp_path, sockets_bad=FLAKY + "; echo error: needs others; false")
+    assert tally(tmp_path, "ctest", "results.xml", ".") == (1, [
+        "FAIL sockets_bad, alone: error: needs others", "FAIL sockets_bad: error: too early", "0 passed, 1 failed"])
+
+
 def test_what_a_sanitizer_reports_is_no_accident(tmp_path):
     ctest_folder(tmp_path, sockets_flaky=FLAKY.replace("error: too early", "WARNING: ThreadSanitizer: data race"))
     assert tally(tmp_path, "ctest", "results.xml", ".") == (1, [

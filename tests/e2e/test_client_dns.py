@@ -25,6 +25,7 @@ def cluster():
 
 @pytest.fixture
 def agent(cluster):
+    wait_serving(cluster.agents[0])
     yield cluster.agents[0]
     for server in cluster.servers + cluster.agents:
         if not server.alive():
@@ -82,7 +83,8 @@ def test_it_answers_as_a_server(cluster, agent):
 
 def test_a_failover_is_seen_within_milliseconds(cluster, agent):
     server = cluster.servers[0]
-    assert answers(agent, MASTER)
+    register(server, "db1", "10.2.1.1")
+    wait_for("the first address", lambda: answers(agent, MASTER) == ["10.2.1.1"], 30)
     delays = []
     for number in range(40):
         address = "10.2.0.%d" % (number + 1)

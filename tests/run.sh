@@ -98,12 +98,23 @@ check_format() {
     [ -n "$files" ] && clang-format --dry-run -Werror $files
 }
 
-check_tidy() {
-    find raft kv session dns server -name '*.c' |
-        xargs -P "$jobs" -n 4 clang-tidy --quiet --extra-arg=-Wno-ignored-optimization-argument -p build/release >"$logs/tidy-all.log" 2>&1
-    status=$?
+# clang-tidy needs minutes of CPU, and many tests mostly wait. So it runs beside them, on what they leave over.
+start_tidy() {
+    rm -f "$logs/tidy.status"
+    {
+        find raft kv session dns server -name '*.c' | env --default-signal=INT nice -n 19 \
+            xargs -P "$jobs" -n 4 clang-tidy --quiet --extra-arg=-Wno-ignored-optimization-argument -p build/release
+        echo $? >"$logs/tidy.status"
+    } >"$logs/tidy-all.log" 2>&1 &
+    tidy_pid=$!
+}
+
+finish_tidy() {
+    while [ ! -s "$logs/tidy.status" ] && kill -0 $tidy_pid; do
+        sleep 1
+    done
     grep ' error: ' "$logs/tidy-all.log" | sed "s|^$root/|FAIL |" | sort -u
-    return $status
+    [ "$(cat "$logs/tidy.status")" = 0 ]
 }
 
 # fuzz_one TARGET: a parser over its corpus and some seconds beyond.
@@ -150,9 +161,9 @@ step docs runner python3 tests/check_docs.py
 step regressions runner python3 tests/check_regressions.py
 step steps status /usr/bin/python3 -m pytest -q -p no:cacheprovider tests/test_steps.py
 step build-release status sh tests/build.sh release
+[ $quick = yes ] || start_tidy
 suite unit-release ctest build/release
 if [ $quick = no ]; then
-    step tidy status check_tidy
     step build-asan status sh tests/build.sh asan
     suite unit-asan ctest build/asan -E '^sim_'
     step sim-asan status build/asan/tests/sim --seeds $sim_seeds_asan --jobs $jobs
@@ -166,8 +177,9 @@ if [ $quick = no ]; then
     suite differ pytest tests/conformance/differ tests/conformance/differ_dns
     step build-fuzz status sh tests/build.sh fuzz fuzzers
     step fuzz runner run_fuzz
-    suite bench pytest tests/bench
     step bare-root status make_bare_root
+    step tidy status finish_tidy
+    suite bench pytest tests/bench
     left_out=
     if ! git cat-file -e "$(cat tests/last-release)" 2>/dev/null; then
         echo "=== NOT TESTED: upgrades, for the last release is not in this copy's history"

@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "server/base/duration.h"
 #include "server/client_catalog.h"
 #include "server/client_dns.h"
 #include "server/host.h"
@@ -223,7 +224,7 @@ static void client_tick(void *owner, uint64_t elapsed_ms)
     }
     if (client->paused_ms > 0) {
         (void)snprintf(target, sizeof(target), "/v1/internal/note?paused=%" PRIu64 "&ago=%" PRIu64,
-                       client->paused_ms, now_ms - client->woken_ms);
+                       client->paused_ms, duration_since_ms(client->woken_ms, now_ms));
         client_note(client, target);
     }
 }

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "server/base/duration.h"
 #include "server/base/version.h"
 #include "server/host_internal.h"
 #include "server/net/activation.h"
@@ -338,7 +339,7 @@ static void host_on_watchdog(uv_timer_t *handle)
     struct host_life *life = handle->data;
     struct host *host = life->host;
     const uint64_t now_ms = uv_hrtime() / 1000000;
-    const uint64_t late_ms = now_ms > life->watchdog_due_ms ? now_ms - life->watchdog_due_ms : 0;
+    const uint64_t late_ms = duration_since_ms(life->watchdog_due_ms, now_ms);
 
     if (late_ms > life->stall_ms_max) {
         life->stall_ms_max = late_ms;

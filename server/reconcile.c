@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/metrics.h"
 #include "server/gossip/membership.h"
@@ -168,7 +169,7 @@ static void reconcile_judge_member(struct reconcile *reconcile, const struct mem
     const struct reconcile_limits *limits = &reconcile->options.limits;
     struct reconcile_evidence evidence = {
         .rumour = reconcile_rumour(member),
-        .since_ms = now_ms - reconcile_since_ms(reconcile, member),
+        .since_ms = duration_since_ms(reconcile_since_ms(reconcile, member), now_ms),
         .unsynced = member_tag(member, MEMBER_TAG_UNSYNCED).size > 0,
         .session_check_grace_ms = limits->session_check_grace_ms,
         .leave_ends_sessions = limits->leave_ends_sessions,

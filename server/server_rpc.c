@@ -5,6 +5,7 @@
  * of Consul's, even a dead one: until its state is here, and `force-leave -prune` has made all
  * forget it (docs/migration.md). */
 
+#include "server/base/duration.h"
 #include "server/net/port.h"
 #include "server/server.h"
 #include "server/state/restore.h"
@@ -52,7 +53,8 @@ static bool rpc_has_fresh_copy(const struct server *server)
     struct store_txn txn;
     uint64_t offset = 0;
 
-    if (server->rivals.gone_ms <= now_ms && now_ms - server->rivals.gone_ms < RPC_HANDOVER_MS &&
+    if (server->rivals.gone_ms <= now_ms &&
+        duration_since_ms(server->rivals.gone_ms, now_ms) < RPC_HANDOVER_MS &&
         store_read_begin(server->store, &txn) == STORE_OK) {
         (void)restore_index_offset(&txn, &offset); /* It stays 0 then. */
         store_read_end(&txn);

@@ -98,6 +98,11 @@ check_format() {
     [ -n "$files" ] && clang-format --dry-run -Werror $files
 }
 
+# An age is taken by duration_since_ms, which says why.
+check_ages() {
+    ! grep -rnE '\bnow_ms - \w+->' server | sed 's/^/FAIL use duration_since_ms: /' | grep .
+}
+
 # clang-tidy needs minutes of CPU, and many tests mostly wait. So it runs beside them, on what they leave over.
 start_tidy() {
     rm -f "$logs/tidy.status"
@@ -156,6 +161,7 @@ name_localhost
 unpack_packages
 
 step format status check_format
+step ages status check_ages
 step includes runner python3 tests/check_includes.py
 step docs runner python3 tests/check_docs.py
 step regressions runner python3 tests/check_regressions.py

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "server/agent/agent_internal.h"
+#include "server/base/duration.h"
 #include "server/base/log.h"
 
 enum { NS_PER_MS = 1000 * 1000 };
@@ -358,7 +359,7 @@ static bool agent_check_overdue(const struct agent_check *check, uint64_t now_ms
         return false;
     }
     limit_ms = limit_ms < AGENT_DEREGISTER_MS_MIN ? AGENT_DEREGISTER_MS_MIN : limit_ms;
-    return now_ms - check->critical_since_ms > limit_ms;
+    return duration_since_ms(check->critical_since_ms, now_ms) > limit_ms;
 }
 
 void agent_reap(struct agent *agent)

@@ -18,4 +18,12 @@ bool duration_parse(struct slice text, int64_t *ns, struct errmsg *err);
 /* As Go prints a duration: "1m0s", "15s", "1.5s", "0s". */
 void duration_format(int64_t ns, char *out, size_t out_bytes);
 
+/* The time from `then_ms` to `now_ms`, 0 if `then_ms` is later. The loop's clock moves on amid a
+ * turn, so what a callback begins can be younger than the `now_ms` that its caller holds: a plain
+ * difference would wrap, and time it out at once. */
+static inline uint64_t duration_since_ms(uint64_t then_ms, uint64_t now_ms)
+{
+    return now_ms > then_ms ? now_ms - then_ms : 0;
+}
+
 #endif

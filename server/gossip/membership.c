@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "server/base/cidr.h"
+#include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
@@ -168,7 +169,7 @@ static void entry_set_status(struct membership *membership, struct entry *entry,
         return;
     }
     if (status == MEMBER_ALIVE && member->status != MEMBER_LEAVING) {
-        if (entry->was_alive && now_ms - member->changed_ms < FLAP_MS) {
+        if (entry->was_alive && duration_since_ms(member->changed_ms, now_ms) < FLAP_MS) {
             metrics_count(membership->metrics, METRIC_SERF_MEMBER_FLAP, 1);
         }
         entry->was_alive = true;

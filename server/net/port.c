@@ -6,6 +6,7 @@
 #include <string.h>
 #include <sys/queue.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/rate.h"
 
@@ -318,7 +319,7 @@ static void port_on_timer(uv_timer_t *timer)
     struct port_guest *guest;
 
     while ((guest = TAILQ_FIRST(&port->silent)) != NULL &&
-           now_ms - guest->since_ms >= PORT_SILENT_MS) {
+           duration_since_ms(guest->since_ms, now_ms) >= PORT_SILENT_MS) {
         guest_end(guest);
     }
     if (guest != NULL) {

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/base/duration.h"
 #include "server/base/random.h"
 #include "server/net/port.h"
 
@@ -880,16 +881,16 @@ static void trunk_tick(struct trunk *trunk, uint64_t now_ms, bool late)
     case TRUNK_CONNECTING:
     case TRUNK_HELLO:
     case TRUNK_REFUSING:
-        if (now_ms - trunk->since_ms >= TRUNK_CONNECT_MS) {
+        if (duration_since_ms(trunk->since_ms, now_ms) >= TRUNK_CONNECT_MS) {
             trunk_fail(trunk, "timed out");
         }
         break;
     case TRUNK_UP:
         if (trunk->asked_ms != 0) {
-            if (now_ms - trunk->asked_ms >= TRUNK_ANSWER_MS) {
+            if (duration_since_ms(trunk->asked_ms, now_ms) >= TRUNK_ANSWER_MS) {
                 trunk_fail(trunk, "does not answer");
             }
-        } else if (trunk->mux.opens && now_ms - trunk->heard_ms >= silent_ms) {
+        } else if (trunk->mux.opens && duration_since_ms(trunk->heard_ms, now_ms) >= silent_ms) {
             mux_ping(&trunk->mux);
             trunk->asked_ms = now_ms;
             trunk_set_due(trunk);
@@ -904,7 +905,7 @@ static void trunks_on_timer(uv_timer_t *timer)
 {
     struct trunks *trunks = timer->data;
     const uint64_t now_ms = uv_now(trunks->loop);
-    const bool late = now_ms - trunks->tick_ms > 2 * TRUNK_TICK_MS;
+    const bool late = duration_since_ms(trunks->tick_ms, now_ms) > 2 * TRUNK_TICK_MS;
     struct trunk *next;
 
     trunks->tick_ms = now_ms;

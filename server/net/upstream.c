@@ -341,7 +341,7 @@ static void exchange_shorten_wait(struct upstream_exchange *exchange)
     const char *line_end = memchr(line, '\n', left);
     const char *at = memchr(line, '?', left);
     const uint64_t now_ms = uv_now(exchange->upstream->options.loop);
-    const uint64_t passed_ms = now_ms - exchange->begin_ms;
+    const uint64_t passed_ms = duration_since_ms(exchange->begin_ms, now_ms);
     struct buffer changed = {0};
     struct errmsg err;
     int64_t ns;
@@ -380,7 +380,8 @@ static void exchange_failed(struct upstream_exchange *exchange, int error)
     const bool repeats = exchange->repeatable || error == UV_ECONNREFUSED;
     const uint64_t now_ms = uv_now(exchange->upstream->options.loop);
 
-    exchange->tries = now_ms - exchange->try_ms > UPSTREAM_IDLE_MS ? 1 : exchange->tries + 1;
+    exchange->tries =
+        duration_since_ms(exchange->try_ms, now_ms) > UPSTREAM_IDLE_MS ? 1 : exchange->tries + 1;
     if (exchange->state == EXCHANGE_ANSWERED || !repeats || exchange->open_ended ||
         exchange->tries > UPSTREAM_TRIES_MAX) {
         exchange_end(exchange, "rpc error making call: EOF");
@@ -664,7 +665,8 @@ static void upstream_on_timer(uv_timer_t *timer)
             upstream->server_count < 2 || upstream_random((uint32_t)upstream->server_count) == 0
                 ? NULL
                 : upstream_choose(upstream, now_ms);
-    } else if (upstream->line == NULL && now_ms - upstream->dialled_ms >= UPSTREAM_RACE_MS) {
+    } else if (upstream->line == NULL &&
+               duration_since_ms(upstream->dialled_ms, now_ms) >= UPSTREAM_RACE_MS) {
         server = upstream_choose(upstream, now_ms);
     }
     if (server != NULL) {

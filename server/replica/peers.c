@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "kv/store.h"
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/net/port.h"
 #include "server/replica/message.h"
@@ -105,7 +106,7 @@ static void peers_on_refused(void *host, struct link *link, const char *reason)
     struct peers *peers = host;
     const uint64_t now_ms = uv_now(peers->loop);
 
-    if (peers->refused_ms == 0 || now_ms - peers->refused_ms >= PEERS_REPEAT_MS) {
+    if (peers->refused_ms == 0 || duration_since_ms(peers->refused_ms, now_ms) >= PEERS_REPEAT_MS) {
         peers->refused_ms = now_ms;
         log_write(LOG_ERROR, LOG_MODULE, "connection refused: address=%s reason=\"%s\"",
                   link_address(link), reason);

@@ -8,6 +8,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/replica/replica_internal.h"
@@ -67,10 +68,10 @@ uint64_t replica_clock_ms(struct replica *replica)
     uv_update_time(replica->options.loop);
     replica_note_suspend(replica);
     now_ms = replica_now_ms(replica);
-    if (replica->seen_ms != 0 && now_ms - replica->seen_ms > REPLICA_PAUSE_MS) {
+    if (replica->seen_ms != 0 && duration_since_ms(replica->seen_ms, now_ms) > REPLICA_PAUSE_MS) {
         log_write(LOG_WARN, REPLICA_LOG, "this server was paused, extending sessions: pause=%llums",
-                  (unsigned long long)(now_ms - replica->seen_ms));
-        session_timers_extend(replica->timers, now_ms - replica->seen_ms);
+                  (unsigned long long)duration_since_ms(replica->seen_ms, now_ms));
+        session_timers_extend(replica->timers, duration_since_ms(replica->seen_ms, now_ms));
         replica_note(replica,
                      &(struct journal_entry){.kind = JOURNAL_NODE_PAUSED,
                                              .since_ms = replica_wall_ms(replica, replica->seen_ms),
@@ -403,7 +404,7 @@ static void replica_turn(struct replica *replica)
     replica_pace_send(replica);
     wal_uncork(replica->wal);
     replica_apply(replica);
-    if (now_ms - replica->last_sweep_ms >= REPLICA_SWEEP_MS) {
+    if (duration_since_ms(replica->last_sweep_ms, now_ms) >= REPLICA_SWEEP_MS) {
         replica->last_sweep_ms = now_ms;
         replica_disk_turn(replica, now_ms);
         replica_space_turn(replica, now_ms);

@@ -5,6 +5,7 @@
 
 #include <string.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
@@ -50,7 +51,7 @@ void replica_accuse(struct replica *replica, struct slice ids)
 
 void replica_accused_turn(struct replica *replica, uint64_t now_ms)
 {
-    if (now_ms - replica->accused_sent_ms >= REPLICA_ACCUSED_MS) {
+    if (duration_since_ms(replica->accused_sent_ms, now_ms) >= REPLICA_ACCUSED_MS) {
         replica->accused_sent_ms = now_ms;
         peers_send_all(replica->peers, MESSAGE_ACCUSED, buffer_slice(&replica->accused));
     }

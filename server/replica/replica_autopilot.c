@@ -7,6 +7,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
@@ -189,7 +190,8 @@ static bool autopilot_is_wiped(const struct replica *replica, const struct repli
     size_t healthy = 0;
 
     if ((!voter && !watched->settled) || watched->fresh_ms == 0 ||
-        now_ms - watched->fresh_ms < REPLICA_WIPED_MS || watched->id == replica->id) {
+        duration_since_ms(watched->fresh_ms, now_ms) < REPLICA_WIPED_MS ||
+        watched->id == replica->id) {
         return false;
     }
     for (size_t i = 0; i < replica->autopilot.count; i++) {

@@ -4,6 +4,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/replica/replica_internal.h"
 
@@ -231,7 +232,7 @@ void replica_journal_sweep(struct replica *replica, uint64_t now_ms)
     struct replica_journal *journal = &replica->journal;
 
     if (replica->leader == 0 && journal->lost_ms != 0 && journal->heard.size == 0 &&
-        now_ms - journal->lost_ms >= REPLICA_OUTAGE_MS) {
+        duration_since_ms(journal->lost_ms, now_ms) >= REPLICA_OUTAGE_MS) {
         journal_count_heard(replica, &journal->heard);
     }
     replica_journal_turn(replica);

@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
@@ -236,11 +237,12 @@ static bool membership_is_foreign(struct replica *replica, const struct member *
         return true; /* It has yet to say whether it has a leader. */
     }
     if (!standing->said.led) {
-        return !standing->said.fresh && (now_ms - member->changed_ms < elections_ms ||
-                                         now_ms - standing->led_changed_ms < elections_ms);
+        return !standing->said.fresh &&
+               (duration_since_ms(member->changed_ms, now_ms) < elections_ms ||
+                duration_since_ms(standing->led_changed_ms, now_ms) < elections_ms);
     }
     if (now_ms == replica->foreign_logged_ms ||
-        now_ms - replica->foreign_logged_ms >= MEMBERSHIP_REPEAT_MS) {
+        duration_since_ms(replica->foreign_logged_ms, now_ms) >= MEMBERSHIP_REPEAT_MS) {
         log_write(LOG_ERROR, MEMBERSHIP_LOG,
                   "a server has a leader of its own, not adding: it belongs to another cluster; to "
                   "have it here, stop it, empty its data_dir and start it without bootstrap mode: "

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
@@ -352,7 +353,7 @@ void replica_operator_turn(struct replica *replica, uint64_t now_ms)
     for (struct replica_request *request = TAILQ_FIRST(&replica->requests); request != NULL;
          request = next) {
         next = TAILQ_NEXT(request, entry);
-        if (now_ms - request->start_ms >= hold_ms) {
+        if (duration_since_ms(request->start_ms, now_ms) >= hold_ms) {
             operator_finish(replica, request,
                             request->state == REQUEST_QUEUED ? replica_strerror(REPLICA_ENOLEADER)
                                                              : replica_strerror(REPLICA_ELOST),

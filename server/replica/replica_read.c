@@ -5,6 +5,7 @@
 #include <assert.h>
 #include <string.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
@@ -340,7 +341,7 @@ void replica_read_sweep(struct replica *replica, uint64_t now_ms)
                 break;
             }
             if (read->state == READ_SENT && replica->role != RAFT_LEADER &&
-                now_ms - read->sent_ms >= REPLICA_RESEND_MS) {
+                duration_since_ms(read->sent_ms, now_ms) >= REPLICA_RESEND_MS) {
                 read->state = READ_QUEUED; /* The leader's answer may be lost: ask again. */
             }
         }

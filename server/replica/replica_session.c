@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
@@ -125,7 +126,8 @@ static bool session_hold(struct replica *replica, uint64_t now_ms)
         return true;
     }
     if (replica->sessions_held_ms != 0) {
-        session_timers_extend(replica->timers, now_ms - replica->sessions_held_ms);
+        session_timers_extend(replica->timers,
+                              duration_since_ms(replica->sessions_held_ms, now_ms));
         replica->sessions_held_ms = 0;
     }
     return false;
@@ -551,11 +553,11 @@ void replica_session_sweep(struct replica *replica, uint64_t now_ms)
     for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->renewals); renewal != NULL;
          renewal = next) {
         next = TAILQ_NEXT(renewal, entry);
-        if (now_ms - renewal->start_ms >= hold_ms) {
+        if (duration_since_ms(renewal->start_ms, now_ms) >= hold_ms) {
             replica->journal.refused++;
             session_finish(replica, renewal, REPLICA_ENOLEADER);
         } else if (renewal->state == READ_SENT && replica->role != RAFT_LEADER &&
-                   now_ms - renewal->sent_ms >= REPLICA_RESEND_MS) {
+                   duration_since_ms(renewal->sent_ms, now_ms) >= REPLICA_RESEND_MS) {
             renewal->state = READ_QUEUED;
         }
     }

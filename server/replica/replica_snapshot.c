@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
@@ -469,7 +470,8 @@ void replica_snapshot_turn(struct replica *replica, uint64_t now_ms)
     if (replica->snapshots == NULL) {
         return;
     }
-    if (replica->fetch.from != 0 && now_ms - replica->fetch.asked_ms >= REPLICA_SNAPSHOT_ASK_MS) {
+    if (replica->fetch.from != 0 &&
+        duration_since_ms(replica->fetch.asked_ms, now_ms) >= REPLICA_SNAPSHOT_ASK_MS) {
         if (replica->role == RAFT_LEADER || replica->fetch.from != replica->leader) {
             snapshot_fetch_end(replica); /* What was received is kept on disk. */
         } else {

@@ -10,6 +10,7 @@
 #include <string.h>
 #include <sys/statvfs.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
@@ -38,7 +39,7 @@ void replica_space_check(struct replica *replica, size_t bytes)
     bool full;
 
     space->unchecked_bytes += bytes;
-    if (now_ms - space->checked_ms < REPLICA_STALL_RETRY_MS &&
+    if (duration_since_ms(space->checked_ms, now_ms) < REPLICA_STALL_RETRY_MS &&
         space->unchecked_bytes < REPLICA_UNCHECKED_BYTES && space->checked_ms != 0) {
         return;
     }
@@ -165,7 +166,7 @@ void replica_space_turn(struct replica *replica, uint64_t now_ms)
     /* Repeat it: a message may be lost with its connection, and what was said is forgotten when the
      * connection in the other direction ends. */
     if (runs_short != space->announced ||
-        now_ms - space->announced_ms >= REPLICA_SPACE_ANNOUNCE_MS) {
+        duration_since_ms(space->announced_ms, now_ms) >= REPLICA_SPACE_ANNOUNCE_MS) {
         space->announced = runs_short;
         space->announced_ms = now_ms;
         peers_send_all(replica->peers, MESSAGE_SPACE, space_word(replica));

@@ -7,6 +7,7 @@
  * for REPLICA_CHOICE_MS before it makes another one, and whoever is chosen counts only on what it
  * has heard within REPLICA_STANDING_MS. */
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
 #include "server/replica/replica_internal.h"
@@ -71,7 +72,7 @@ void replica_standing_turn(struct replica *replica, uint64_t now_ms)
     const struct message_standing *last = &replica->standing_announced;
 
     if (now.fresh != last->fresh || now.led != last->led || now.choice != last->choice ||
-        now_ms - replica->standing_announced_ms >= REPLICA_STANDING_ANNOUNCE_MS) {
+        duration_since_ms(replica->standing_announced_ms, now_ms) >= REPLICA_STANDING_ANNOUNCE_MS) {
         replica->standing_announced = now;
         replica->standing_announced_ms = now_ms;
         standing_send(replica, 0, &now);

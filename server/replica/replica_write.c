@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
 #include "server/replica/replica_internal.h"
@@ -645,7 +646,7 @@ void replica_write_sweep(struct replica *replica, uint64_t now_ms)
     for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->queued); proposal != NULL;
          proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
-        if (now_ms - proposal->start_ms >= hold_ms) {
+        if (duration_since_ms(proposal->start_ms, now_ms) >= hold_ms) {
             write_unqueue(replica, proposal);
             replica->journal.refused++;
             write_fail(proposal, replica->role == RAFT_LEADER ? REPLICA_EBUSY : REPLICA_ENOLEADER);
@@ -654,11 +655,11 @@ void replica_write_sweep(struct replica *replica, uint64_t now_ms)
     for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->sent); proposal != NULL;
          proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
-        if (now_ms - proposal->start_ms >= REPLICA_COMMIT_MS) {
+        if (duration_since_ms(proposal->start_ms, now_ms) >= REPLICA_COMMIT_MS) {
             TAILQ_REMOVE(&replica->sent, proposal, entry);
             write_fail(proposal, REPLICA_EUNANSWERED);
         } else if (proposal->sent_to != replica->leader &&
-                   now_ms - replica->leader_changed_ms >= REPLICA_RESEND_MS) {
+                   duration_since_ms(replica->leader_changed_ms, now_ms) >= REPLICA_RESEND_MS) {
             TAILQ_REMOVE(&replica->sent, proposal, entry);
             write_fail(proposal, REPLICA_ELOST);
         }
@@ -666,7 +667,7 @@ void replica_write_sweep(struct replica *replica, uint64_t now_ms)
     for (size_t i = 0; i < REPLICA_BUCKETS && replica->logged_count > 0; i++) {
         for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->logged[i]); proposal != NULL;
              proposal = next) {
-            const uint64_t waited_ms = now_ms - proposal->start_ms;
+            const uint64_t waited_ms = duration_since_ms(proposal->start_ms, now_ms);
 
             next = TAILQ_NEXT(proposal, entry);
             if (waited_ms < hold_ms || (replica->leader != 0 && waited_ms < REPLICA_COMMIT_MS)) {

@@ -239,6 +239,54 @@ static void a_large_state_is_not_snapshotted_for_a_small_log(void **state)
     cluster_free(cluster);
 }
 
+static void on_renewed(void *context, enum replica_error error, bool found)
+{
+    (void)found;
+    ((struct cluster *)context)->open--;
+    assert_int_equal(error, REPLICA_OK);
+}
+
+static void on_health(void *context, const char *failure, struct slice answer)
+{
+    (void)answer;
+    ((struct cluster *)context)->open--;
+    assert_null(failure);
+}
+
+/* As HTTP does for a pipelined request, or after it has looked a token up. */
+static void ask_again_later_in_the_turn(void *context, enum replica_error error,
+                                        const struct command_result *result)
+{
+    struct cluster *cluster = context;
+    struct replica *replica = cluster->servers[0].replica;
+    const uint64_t turn_ms = replica_now_ms(replica);
+
+    (void)result;
+    assert_int_equal(error, REPLICA_OK);
+    while (replica_clock_ms(replica) == turn_ms) {
+        (void)sched_yield();
+    }
+    replica->last_sweep_ms = 0; /* This turn looks for what has timed out. */
+    cluster_put(cluster, 0, "late", "x");
+    replica_session_renew(replica, &(struct uuid){{1}}, NULL, on_renewed, cluster);
+    replica_operate(replica, REPLICA_HEALTH, SLICE_EMPTY, on_health, cluster);
+}
+
+static void a_request_that_is_younger_than_its_turn_has_not_timed_out(void **state)
+{
+    struct cluster *cluster = cluster_new(1);
+    struct buffer command = {0};
+
+    (void)state;
+    command_encode_kv(&command, COMMAND_KV_SET, SLICE_LITERAL("k"), SLICE_EMPTY, 0, 0, NULL);
+    cluster->open = 2;
+    replica_propose(cluster->servers[0].replica, buffer_slice(&command),
+                    ask_again_later_in_the_turn, cluster);
+    buffer_deinit(&command);
+    cluster_written(cluster);
+    cluster_free(cluster);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -247,6 +295,7 @@ int main(void)
         cmocka_unit_test(what_dns_reads_is_committed_before_it_is_acknowledged),
         cmocka_unit_test(an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it),
         cmocka_unit_test(reads_that_gather_see_all_earlier_writes),
+        cmocka_unit_test(a_request_that_is_younger_than_its_turn_has_not_timed_out),
         cmocka_unit_test(a_large_state_is_not_snapshotted_for_a_small_log),
     };
 

@@ -318,15 +318,21 @@ static size_t told_count(const struct gossip *gossip, bool left)
     return count;
 }
 
+/* The receiver takes each time for that of a join, unless the member has left. Of one that is only
+ * leaving it gets the time before, so that the intent is still news when it arrives. */
 static void write_status_ltimes(const struct gossip *gossip, struct buffer *out)
 {
     msgpack_packer packer = pack_into(out);
 
     msgpack_pack_map(&packer, told_count(gossip, false));
     for (size_t i = 0; i < gossip->member_count; i++) {
-        if (gossip->members[i]->state != STATE_UNKNOWN) {
-            pack_raw(&packer, gossip->members[i]->shown.name);
-            msgpack_pack_uint64(&packer, gossip->members[i]->ltime);
+        const struct member *member = gossip->members[i];
+        const bool leaving = member == gossip->self ? gossip->leave != LEAVE_NONE
+                                                    : member->shown.status == GOSSIP_LEAVING;
+
+        if (member->state != STATE_UNKNOWN) {
+            pack_raw(&packer, member->shown.name);
+            msgpack_pack_uint64(&packer, member->ltime - leaving);
         }
     }
 }

@@ -805,6 +805,33 @@ static void test_a_push_pull_buries_nobody(void **state)
     story_deinit(&other);
 }
 
+static void test_a_push_pull_that_overtakes_a_goodbye_makes_no_failure_of_it(void **state)
+{
+    const struct message leave = {.node = SLICE_LITERAL("a"), .ltime = 9};
+    const struct gossip_address from = address(9);
+    struct story story, other;
+    struct buffer request = {0}, answer = {0};
+
+    (void)state;
+    story_init(&story);
+    story_init(&other);
+    hear_alive(&story, "a", 2, 1, "dc1", "id-a");
+    hear_alive(&other, "a", 2, 1, "dc1", "id-a");
+    hear(&other, MESSAGE_LEAVE, &leave);
+    gossip_leave(other.core, other.now_us);
+    gossip_leave(story.core, story.now_us); /* So it takes what it hears of "me" undisputed. */
+    gossip_join(other.core, &request);
+    gossip_serve(story.core, story.now_us, &from, buffer_slice(&request), &answer);
+    hear(&story, MESSAGE_LEAVE, &leave);
+    hear_of(&story, MESSAGE_DEAD, "a", 1, "a");
+    assert_int_equal(member(&story, "a")->status, GOSSIP_LEFT);
+    assert_true(story.core->self->ltime < other.core->self->ltime); /* The sender's own, too. */
+    buffer_deinit(&request);
+    buffer_deinit(&answer);
+    story_deinit(&story);
+    story_deinit(&other);
+}
+
 static void test_coordinates_learn_the_distance(void **state)
 {
     struct story story;
@@ -854,6 +881,7 @@ int main(void)
         cmocka_unit_test(test_the_name_query_is_answered),
         cmocka_unit_test(test_a_response_goes_through_others_and_counts_once),
         cmocka_unit_test(test_a_push_pull_buries_nobody),
+        cmocka_unit_test(test_a_push_pull_that_overtakes_a_goodbye_makes_no_failure_of_it),
         cmocka_unit_test(test_coordinates_learn_the_distance),
     };
 

@@ -15,7 +15,7 @@ enum {
     PACE_BATCH_US_MAX = 3000, /* for which a busy leader holds a write back, to batch it */
     PACE_BATCH_WRITES = 256,  /* are not held back at all */
     PACE_LULL_US = 200,       /* without a new write: the answered clients are not coming back */
-    PACE_NOTICE_US_MAX = 650, /* from a commit until a busy leader has sent it to all followers */
+    PACE_NOTICE_US_MAX = 200, /* from a commit until a busy leader has sent it to all followers */
     PACE_ENTRIES_US = 1000,   /* followers outside the quorum get entries so much later, */
     PACE_ROUNDS_US = 5000,    /* and the rounds of consistent reads */
     PACE_ENTRIES_MANY = 32,   /* in one message are worth a sync: all followers get them at once */

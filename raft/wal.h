@@ -8,7 +8,7 @@
  * All functions are called from one thread (the loop); only `on_durable`, `on_failed` and `on_full`
  * run on the writer's. A stepped log has no thread: its caller does the writer's work bit by bit
  * with wal_step, and with other files beneath it (wal_options.files) the whole log is a function of
- * what it is given. Layout of segments and records: docs/wal-format.md. */
+ * what it is given. Layout of segments and records: docs/internals/wal-format.md. */
 
 #include <stdbool.h>
 #include <stddef.h>

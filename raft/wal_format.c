@@ -1,4 +1,4 @@
-/* The bytes of headers and records: docs/wal-format.md. Numbers are little-endian. */
+/* The bytes of headers and records: docs/internals/wal-format.md. Numbers are little-endian. */
 
 #include <assert.h>
 #include <string.h>

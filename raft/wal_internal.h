@@ -1,8 +1,8 @@
 #ifndef RAFT_WAL_INTERNAL_H
 #define RAFT_WAL_INTERNAL_H
 
-/* What the files of the log share: the layout on disk (docs/wal-format.md), the segments' index,
- * the window of recent entries, and what the loop and the writer thread hand each other.
+/* What the files of the log share: the layout on disk (docs/internals/wal-format.md), the segments'
+ * index, the window of recent entries, and what the loop and the writer thread hand each other.
  *
  * Who owns what: `struct wal_shared` is used under its lock by both threads; `struct wal_window`
  * and what stands directly in `struct wal` belong to the loop; `struct wal_writer` belongs to the

@@ -326,8 +326,8 @@ void host_security_report(const struct host *host)
                                                   : "anybody may act as a server");
     }
     if (open.size > 0 && !open.failed) {
-        log_write(LOG_INFO, "agent", "Open ports, see docs/security.md: %.*s", (int)open.size,
-                  open.data);
+        log_write(LOG_INFO, "agent", "Open ports, see docs/how-to/security.md: %.*s",
+                  (int)open.size, open.data);
     }
     buffer_deinit(&open);
 }

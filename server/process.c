@@ -406,11 +406,12 @@ int process_mark_folder(const char *dir, struct errmsg *err)
         (void)snprintf(path, sizeof(path), "%s/raft/%s", dir,
                        i == 0 ? "raft.db" : "wal/wal-meta.db");
         if (access(path, F_OK) == 0) {
-            return errmsg_set(err, -1,
-                              "%.200s is the data_dir of a Consul server. Name an empty one, and "
-                              "take the data over with `proconsul migrate`, or `consul snapshot "
-                              "save` and `proconsul snapshot restore`; see docs/migration.md",
-                              dir);
+            return errmsg_set(
+                err, -1,
+                "%.200s is the data_dir of a Consul server. Name an empty one, and "
+                "take the data over with `proconsul migrate`, or `consul snapshot "
+                "save` and `proconsul snapshot restore`; see docs/how-to/migration.md",
+                dir);
         }
     }
     (void)snprintf(path, sizeof(path), "%s/format", dir);
@@ -427,14 +428,14 @@ int process_mark_folder(const char *dir, struct errmsg *err)
                    ? 0
                    : errmsg_set(err, -1,
                                 "%.300s was written by a later version (format %ld, ours is %d): "
-                                "start that one; see docs/changes.md",
+                                "start that one; see docs/reference/changes.md",
                                 dir, found, PROCONSUL_FORMAT);
     }
     (void)snprintf(path, sizeof(path), "%s/raft", dir);
     if (access(path, F_OK) == 0) {
         log_write(LOG_WARN, "agent",
                   "data_dir is of an earlier version. Once all servers run this one, the only "
-                  "way back is a snapshot from before: version=%s see=docs/changes.md",
+                  "way back is a snapshot from before: version=%s see=docs/reference/changes.md",
                   PROCONSUL_VERSION);
     }
     (void)snprintf(text, sizeof(text), "%d\n", PROCONSUL_FORMAT);

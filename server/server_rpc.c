@@ -3,7 +3,7 @@
  * Such an agent asks any server that gossip shows it. Were ours to answer beside Consul's, there
  * would be two stores, and two holders of each lock. So ours keep still as long as they know of one
  * of Consul's, even a dead one: until its state is here, and `force-leave -prune` has made all
- * forget it (docs/migration.md). */
+ * forget it (docs/how-to/migration.md). */
 
 #include "server/base/duration.h"
 #include "server/net/port.h"
@@ -38,7 +38,7 @@ static void rpc_count_rivals(struct server *server)
     if (rival != NULL && !server->rivals.any) {
         log_write(LOG_WARN, "agent.server",
                   "a server of Consul's is a member, so Consul's agents are not served here: "
-                  "name=%s see=docs/migration.md",
+                  "name=%s see=docs/how-to/migration.md",
                   rival->name);
     } else if (rival == NULL && server->rivals.any) {
         log_write(LOG_INFO, "agent.server", "Consul's servers are gone: serving its agents");

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """The tables in docs/ say what the code says.
 
-docs/configuration.md: every key of server/config/config_keys.c, in its order, with what becomes of it.
-docs/metrics.md: every metric of server/base/metrics_table.h and metrics.c.
-docs/limits.md: every constant whose name says _MAX (or _LIMIT), with its value and file.
+docs/reference/configuration.md: every key of server/config/config_keys.c, in its order, with what becomes of it.
+docs/reference/metrics.md: every metric of server/base/metrics_table.h and metrics.c.
+docs/reference/limits.md: every constant whose name says _MAX (or _LIMIT), with its value and file.
 
     check_docs.py           compares; the last line is "N passed, M failed" (tables)
     check_docs.py --write   brings the tables up to date; texts in the last column are kept
@@ -185,11 +185,11 @@ def write(path, name, head, expected, fixed):
 
 def main():
     documents = (
-        ("docs/configuration.md", "keys", ("key", "type", "what becomes of it", "why"),
+        ("docs/reference/configuration.md", "keys", ("key", "type", "what becomes of it", "why"),
          config_rows(), 4),
-        ("docs/limits.md", "limits", ("constant", "value", "where", "of what"), limit_rows(), 3),
+        ("docs/reference/limits.md", "limits", ("constant", "value", "where", "of what"), limit_rows(), 3),
     )
-    documents += (("docs/metrics.md", "metrics", ("metric", "kind", "what"), metric_rows(), 3),)
+    documents += (("docs/reference/metrics.md", "metrics", ("metric", "kind", "what"), metric_rows(), 3),)
     passed = failed = 0
     for path, name, head, rows, fixed in documents:
         if "--write" in sys.argv[1:]:

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Dependencies point one way: who may include whom.
 
-ALLOWED has a line for each module; docs/architecture.md draws it. A header x_internal.h is for the
+ALLOWED has a line for each module; docs/internals/architecture.md draws it. A header x_internal.h is for the
 files of its own module alone. Libraries have their places, too: LMDB is kv's alone, libuv and llhttp
 are the server's. And at the top of the tree stand the modules, the build and the README, nothing else.
 Prints one line per fault; the last line is "N passed, M failed" (modules, and the top).

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Every test that docs/testing.md names for a known kind of bug exists.
+"""Every test that docs/internals/testing.md names for a known kind of bug exists.
 
 After `<!-- regressions -->`, the last column of each row names files and tests in them (`test_x.c` `a_test`, `another`; ...) and
 deliberate defects (mutant `a_defect`). A test in C must be in its program's list, one in Python a function, a defect in the table.
@@ -31,7 +31,7 @@ def names_of_file(name):
 
 def rows():
     """(bug, tests) of each row."""
-    with open(os.path.join(os.path.dirname(TESTS), "docs", "testing.md"), encoding="utf-8") as file:
+    with open(os.path.join(os.path.dirname(TESTS), "docs", "internals", "testing.md"), encoding="utf-8") as file:
         text = file.read().split("<!-- regressions -->")[1]
     for line in text.splitlines():
         cells = [cell.strip() for cell in line.strip("|").split("|")]
@@ -68,7 +68,7 @@ def main():
         passed += good
         faults += bad
     if count < 30:
-        faults.append("docs/testing.md: only %d rows were found" % count)
+        faults.append("docs/internals/testing.md: only %d rows were found" % count)
     for fault in faults:
         print("FAIL %s" % fault)
     print("%d passed, %d failed" % (passed, len(faults)))

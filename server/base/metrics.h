@@ -3,7 +3,7 @@
 
 /* The metrics registry: counters, gauges and samples under Consul's names, kept per interval of ten
  * seconds as Consul's in-memory sink keeps them, and in total since the start for Prometheus. What
- * there is, and what it means, stands in metrics_table.h and in docs/metrics.md.
+ * there is, and what it means, stands in metrics_table.h and in docs/reference/metrics.md.
  *
  * Counting takes no lock: metrics_count, metrics_gauge, metrics_sample and metrics_time are relaxed
  * atomics and may be called from any thread; an event may be counted in the interval after its own.

@@ -1,5 +1,6 @@
 /* All metrics with a number, by name: METRIC(number, kind, name, label, help). metrics.h makes the
- * numbers of it, metrics.c the registry, tests/check_docs.py the table of docs/metrics.md.
+ * numbers of it, metrics.c the registry, tests/check_docs.py the table of
+ * docs/reference/metrics.md.
  *
  * `name` is without prefix, and Consul's wherever it has one of this meaning. `label` is "" for
  * none, "node" for this server's name, or a pair such as "op=set". Samples are in milliseconds

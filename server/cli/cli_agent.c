@@ -13,7 +13,7 @@ static void cli_agent_usage(FILE *out)
     (void)fprintf(out, "Usage: consul agent [options]\n\n"
                        "  Runs a Proconsul server, or without -server a client agent, until it "
                        "is interrupted.\n  All of Consul's flags are taken; "
-                       "docs/configuration.md says what becomes of each.\n\n");
+                       "docs/reference/configuration.md says what becomes of each.\n\n");
     config_print_flags(out);
 }
 

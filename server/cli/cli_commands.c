@@ -494,7 +494,7 @@ const struct cli_command cli_commands[] = {
      .synopsis = "Tells who held a lock, and why that changed",
      .arguments = "[options] [node|service] NAME",
      .about = "NAME is a key, or a node or a service. Each change comes with its cause, the "
-              "evidence, and what to do. See docs/journal.md.",
+              "evidence, and what to do. See docs/how-to/explain-failover.md.",
      .examples = "explain service/pg-ha-cluster/leader\nexplain -since=2h node db-11\nexplain "
                  "-format=json service patroni",
      .options = explain_options,
@@ -594,7 +594,7 @@ const struct cli_command cli_commands[] = {
      .arguments = "[options]",
      .about = "Without -switch it is a rehearsal, which changes nothing for Consul's agents: it "
               "checks, copies the state to the new servers, compares both, and says what comes "
-              "next. See docs/migration.md.",
+              "next. See docs/how-to/migration.md.",
      .examples = "migrate -from http://10.0.0.1:8500\nmigrate -from http://10.0.0.1:8500 -switch",
      .options = migrate_options,
      .run = cli_migrate},

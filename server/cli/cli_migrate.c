@@ -1,4 +1,4 @@
-/* migrate: from Consul's servers to ours, under running agents (docs/migration.md).
+/* migrate: from Consul's servers to ours, under running agents (docs/how-to/migration.md).
  *
  * Ours are members of Consul's pool, and send its agents away as long as they know one of its
  * servers. The last of these is told to leave: then it refuses writes, but gives snapshots for

@@ -251,7 +251,8 @@ struct config *config_examine(int argc, char **argv, bool opens_log, struct buff
     config_build_log(settings, opens_log);
     config_warn("skipping files, extension must be .hcl or .json, or config format must be set",
                 &settings->skipped);
-    config_warn("config keys without effect, docs/configuration.md says why", &settings->ignored);
+    config_warn("config keys without effect, docs/reference/configuration.md says why",
+                &settings->ignored);
     if (!settings->incomplete) { /* Else it would miss what the file has. */
         config_build(settings, flags.dev, config);
     }

@@ -5,7 +5,7 @@
  * Consul's order (files in the order given, folders in lexical order, flags last; later wins, lists
  * are joined). One table in config_keys.c says of every key: honoured, accepted without effect, or
  * refused with the reason; a key in no table is an error that names it and the nearest known one.
- * docs/configuration.md shows the table; a test compares them. */
+ * docs/reference/configuration.md shows the table; a test compares them. */
 
 #include <jansson.h>
 #include <stdbool.h>

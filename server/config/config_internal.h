@@ -51,7 +51,7 @@ struct config_key {
     const char *note; /* of what is not honoured: why, or what to do */
 };
 
-/* The tables of keys, in the order of docs/configuration.md. */
+/* The tables of keys, in the order of docs/reference/configuration.md. */
 extern const struct config_key config_keys[];
 extern const size_t config_key_count;
 /* Below service, services[], and below check, checks[]. */

@@ -1,6 +1,6 @@
 /* Every configuration key of Consul's, from 1.8 to 1.22, and ours, with what becomes of it.
- * docs/configuration.md shows these tables; tests/check_docs.py compares them. A key that promises
- * security is never merely ignored. */
+ * docs/reference/configuration.md shows these tables; tests/check_docs.py compares them. A key that
+ * promises security is never merely ignored. */
 
 #include <assert.h>
 #include <string.h>
@@ -112,7 +112,7 @@ const struct config_key config_keys[] = {
     {"limits.kv_max_value_size", CONFIG_INT, CONFIG_HONOURED, NULL},
     {"limits.http_max_conns_per_client", CONFIG_INT, CONFIG_HONOURED, NULL},
     {"limits.http_max_request_body_size", CONFIG_INT, CONFIG_IGNORED,
-     "see docs/limits.md for ours"},
+     "see docs/reference/limits.md for ours"},
     {"limits.state_max_size", CONFIG_INT, CONFIG_HONOURED, NULL},
     {"limits.txn_max_req_len", CONFIG_INT, CONFIG_HONOURED, NULL},
     {"limits.rpc_max_burst", CONFIG_INT, CONFIG_HONOURED, NULL},
@@ -120,8 +120,9 @@ const struct config_key config_keys[] = {
     {"limits.rpc_rate", CONFIG_NUMBER, CONFIG_HONOURED, NULL},
     {"limits.https_handshake_timeout", CONFIG_DURATION, CONFIG_HONOURED, NULL},
     {"limits.rpc_handshake_timeout", CONFIG_DURATION, CONFIG_IGNORED,
-     "see docs/limits.md for ours"},
-    {"limits.rpc_client_timeout", CONFIG_DURATION, CONFIG_IGNORED, "see docs/limits.md for ours"},
+     "see docs/reference/limits.md for ours"},
+    {"limits.rpc_client_timeout", CONFIG_DURATION, CONFIG_IGNORED,
+     "see docs/reference/limits.md for ours"},
     {"limits.request_limits.mode", CONFIG_STRING, CONFIG_HONOURED, NULL},
     {"limits.request_limits.read_rate", CONFIG_NUMBER, CONFIG_HONOURED, NULL},
     {"limits.request_limits.write_rate", CONFIG_NUMBER, CONFIG_HONOURED, NULL},
@@ -158,8 +159,9 @@ const struct config_key config_keys[] = {
     {"enable_agent_tls_for_checks", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"watches", CONFIG_ANY, CONFIG_HONOURED, NULL},
     {"dns_config.a_record_limit", CONFIG_INT, CONFIG_HONOURED, NULL},
-    {"dns_config.threads", CONFIG_INT, CONFIG_HONOURED, NULL},       /* ours: see docs/dns.md */
-    {"dns_config.advertise_ra", CONFIG_BOOL, CONFIG_HONOURED, NULL}, /* ours: see docs/dns.md */
+    {"dns_config.threads", CONFIG_INT, CONFIG_HONOURED, NULL}, /* ours: see docs/reference/dns.md */
+    {"dns_config.advertise_ra", CONFIG_BOOL, CONFIG_HONOURED,
+     NULL}, /* ours: see docs/reference/dns.md */
     {"dns_config.disable_compression", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"dns_config.enable_additional_node_meta_txt", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"dns_config.enable_truncate", CONFIG_BOOL, CONFIG_HONOURED, NULL},
@@ -185,7 +187,8 @@ const struct config_key config_keys[] = {
     {"http_config.allow_write_http_from", CONFIG_STRINGS, CONFIG_HONOURED, NULL},
     {"http_config.use_cache", CONFIG_BOOL, CONFIG_IGNORED,
      "reads always come from the local store"},
-    {"http_config.max_header_bytes", CONFIG_INT, CONFIG_IGNORED, "see docs/limits.md for ours"},
+    {"http_config.max_header_bytes", CONFIG_INT, CONFIG_IGNORED,
+     "see docs/reference/limits.md for ours"},
     {"discovery_max_stale", CONFIG_DURATION, CONFIG_IGNORED,
      "reads go by the request's consistency mode"},
     {"unix_sockets.group", CONFIG_STRING, CONFIG_IGNORED, "unix sockets are not served"},

@@ -2,8 +2,8 @@
 #define SERVER_EXPLAIN_EXPLAIN_H
 
 /* Reads the journal for somebody who was woken up: the history of one key, node or service, and for
- * each change its cause in plain words, the evidence, and what to do (docs/journal.md). The command
- * line and the page both show this. Pure. */
+ * each change its cause in plain words, the evidence, and what to do
+ * (docs/how-to/explain-failover.md). The command line and the page both show this. Pure. */
 
 #include "server/state/journal.h"
 

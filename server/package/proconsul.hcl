@@ -1,5 +1,5 @@
 # The agent reads every *.hcl and *.json of this folder; `proconsul validate /etc/proconsul.d` checks them.
-# /usr/share/doc/proconsul/docs/getting-started.md leads through the first start.
+# /usr/share/doc/proconsul/docs/tutorial/getting-started.md leads through the first start.
 
 data_dir = "/var/lib/proconsul"
 

@@ -13,7 +13,7 @@
 #define DONE .answer = "{}"
 #define NOTHING(name) READ("internal/nothing", name) /* It blocks: else agents ask without a pause. */
 #define NO_CONNECT .error = "Connect must be enabled in order to use this endpoint"
-#define MISSING(what) .error = what ": not supported by Proconsul, see docs/compatibility.md"
+#define MISSING(what) .error = what ": not supported by Proconsul, see docs/reference/compatibility.md"
 
 static const struct rpc_method methods[] = {
     {"KVS.Get", READ("kv/{Key}", "Entries")},

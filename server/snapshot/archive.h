@@ -2,9 +2,9 @@
 #define SERVER_SNAPSHOT_ARCHIVE_H
 
 /* The state as operators save and restore it: a gzipped tar file with meta.json, state.bin and
- * SHA256SUMS, as Consul's are. state.bin is in the format of docs/snapshots.md, or in Consul's
- * where the caller brings a translation. All functions but _free take as long as the state is
- * large: for workers. */
+ * SHA256SUMS, as Consul's are. state.bin is in the format of docs/internals/snapshot-format.md, or
+ * in Consul's where the caller brings a translation. All functions but _free take as long as the
+ * state is large: for workers. */
 
 #include <stdbool.h>
 #include <stdint.h>

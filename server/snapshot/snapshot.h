@@ -3,7 +3,7 @@
 
 /* Snapshots: the replicated state at one Raft index as one file, with which a log can be cut short,
  * a lagging server brought up to date, and a lost state rebuilt. The file is a logical dump: equal
- * states give equal bytes on every machine. Its layout: docs/snapshots.md.
+ * states give equal bytes on every machine. Its layout: docs/internals/snapshot-format.md.
  *
  * A file is there under its name only when all of it is on disk: written under another name,
  * synced, renamed, the folder synced. So whoever finds one may rely on it; and all that is read

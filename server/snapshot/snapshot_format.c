@@ -1,4 +1,4 @@
-/* The bytes of a snapshot: docs/snapshots.md. Numbers are little-endian. */
+/* The bytes of a snapshot: docs/internals/snapshot-format.md. Numbers are little-endian. */
 
 #include <dirent.h>
 #include <errno.h>

@@ -1,8 +1,8 @@
 #ifndef SERVER_SNAPSHOT_SNAPSHOT_INTERNAL_H
 #define SERVER_SNAPSHOT_SNAPSHOT_INTERNAL_H
 
-/* What the snapshot's files share: the layout (docs/snapshots.md), the folder and its names, and
- * the one reader through which every byte of a snapshot passes. */
+/* What the snapshot's files share: the layout (docs/internals/snapshot-format.md), the folder and
+ * its names, and the one reader through which every byte of a snapshot passes. */
 
 #include <assert.h>
 #include <sys/types.h>

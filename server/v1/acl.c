@@ -537,8 +537,9 @@ static void login_put(struct http_request *request)
         http_reply_failure(request, 0,
                            "Invalid Auth Method: Type should be one of: [jwt kubernetes]");
     } else {
-        http_reply_error(request, 501,
-                         "Auth methods: not supported by Proconsul, see docs/compatibility.md");
+        http_reply_error(
+            request, 501,
+            "Auth methods: not supported by Proconsul, see docs/reference/compatibility.md");
     }
     json_decref(root);
 }

@@ -82,7 +82,8 @@ static void misc_not_supported(struct http_request *request)
             break;
         }
     }
-    http_reply_error(request, 501, "%s: not supported by Proconsul, see docs/compatibility.md",
+    http_reply_error(request, 501,
+                     "%s: not supported by Proconsul, see docs/reference/compatibility.md",
                      feature);
 }
 

@@ -1,4 +1,4 @@
-"""The figures of all rounds as one table, for the terminal and for docs/benchmarks.md."""
+"""The figures of all rounds as one table, for the terminal and for docs/internals/performance.md."""
 import collections
 import statistics
 

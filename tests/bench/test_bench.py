@@ -89,7 +89,7 @@ def test_the_page_keeps_what_stands_around_the_table():
     assert report.replace_table(page, "new") == page.replace("old", "new")
     with pytest.raises(ValueError):
         report.replace_table("no marks", "new")
-    with open(os.path.join(HERE, "..", "..", "docs", "benchmarks.md"), encoding="utf-8") as file:
+    with open(os.path.join(HERE, "..", "..", "docs", "internals", "performance.md"), encoding="utf-8") as file:
         report.replace_table(file.read(), "new")
 
 

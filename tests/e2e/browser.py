@@ -51,7 +51,7 @@ class Browser(webdriver.Chrome):
         webdriver.ActionChains(self).send_keys(*keys).perform()
 
     def picture(self, name):
-        """`RECORD=1` writes the pictures of docs/ui.md anew."""
+        """`RECORD=1` writes the pictures of docs/how-to/web-ui.md anew."""
         assert self.execute_script("return document.documentElement.scrollWidth <= innerWidth")
         if os.environ.get("RECORD"):
             self.save_screenshot(os.path.join(ROOT, "docs", "images", "ui-%s.png" % name))

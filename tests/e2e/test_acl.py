@@ -15,7 +15,7 @@ from cluster import BINARY, DNS_PORT, PATIENT, ROOT, Cluster, blocks, wait_for
 from patroni_nodes import Group
 
 MASTER = "5f1d3c7e-0000-4000-8000-00000000000f"
-POLICIES = blocks("security.md")
+POLICIES = blocks("how-to/security.md")
 
 
 def settings(tokens=None, **more):
@@ -227,7 +227,7 @@ def test_what_an_agent_allows_without_servers(one):
     assert [[answer.result() for answer in row] for row in asked] == [[200, 403, 200], [403, 403, 200], [200, 200, 200]]
 
 
-# --- the policies of docs/security.md, each with exactly its rights ---
+# --- the policies of docs/how-to/security.md, each with exactly its rights ---
 
 def test_patroni_fails_over_and_dns_follows(cluster):
     server = cluster.servers[0]

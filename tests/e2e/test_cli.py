@@ -1,5 +1,5 @@
 """What the command line has beyond Consul 1.8's: the names of snapshots, what is in them, versions as JSON
-(docs/compatibility.md). And what an interrupted one leaves."""
+(docs/reference/compatibility.md). And what an interrupted one leaves."""
 import gzip
 import json
 import os

@@ -13,13 +13,13 @@ from network import SUBNET, NetworkCluster, NetworkServer
 from patroni_nodes import pg_bin
 
 ENV = {"PATH": os.path.dirname(os.path.abspath(BINARY)) + ":/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
-BLOCKS = {**blocks("patroni.md"), **blocks("applications.md")}
+BLOCKS = {**blocks("tutorial/patroni.md"), **blocks("how-to/applications.md")}
 AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups "
 
 
 def test_getting_started(tmp_path):
     """Behind a command, a comment says what it prints."""
-    script, promised = re.subn(r"(?m)^(.*?) +# (.*)$", r"\1 2>&1 | tee /dev/stderr | grep -F '\2'", "".join(blocks("getting-started.md").values()))
+    script, promised = re.subn(r"(?m)^(.*?) +# (.*)$", r"\1 2>&1 | tee /dev/stderr | grep -F '\2'", "".join(blocks("tutorial/getting-started.md").values()))
     assert promised >= 8
     subprocess.run(["unshare", "--net", "--pid", "--kill-child", "--mount-proc", "sh", "-exc", "ip link set lo up\n" + script],
                    env=ENV, cwd=tmp_path, timeout=120, check=True)
@@ -36,7 +36,7 @@ def test_every_command_has_its_page_and_an_example():
             example = re.search(r"^    proconsul (.*)", rest, re.M)
             assert example or name in ("exec", "login", "logout"), name
             rows += "| `%s` | %s | %s |\n" % (name, synopsis.replace("\\", ""), "`%s`" % example[1].replace("|", "\\|") if example else "")
-    page = pathlib.Path(ROOT, "docs", "commands.md")
+    page = pathlib.Path(ROOT, "docs", "reference", "commands.md")
     head, rule, shown = page.read_text().rpartition("|---|\n")
     if os.environ.get("RECORD"):
         page.write_text(head + rule + rows)

@@ -1,5 +1,5 @@
 """What today's clients send and look for although Consul 1.8 did not have it, and what they are told where
-there is nothing (docs/compatibility.md)."""
+there is nothing (docs/reference/compatibility.md)."""
 import http.client
 import json
 import socket

@@ -1,4 +1,4 @@
-"""Consul's archives, and the way of docs/migration.md: with a fake server, and with real ones where CONSUL_BINARY names the program."""
+"""Consul's archives, and the way of docs/how-to/migration.md: with a fake server, and with real ones where CONSUL_BINARY names the program."""
 import collections
 import http.server
 import json
@@ -127,7 +127,7 @@ def test_an_agent_takes_over_what_consuls_has_kept():
 
 def step(name, on, more=""):
     """Runs a block of the page on a host."""
-    script = re.sub(r"(?m)^(pro)?consul", lambda word: BINARY if word[1] else CONSUL, blocks("migration.md")[name]).replace("10.0.0.", on.cluster.network)
+    script = re.sub(r"(?m)^(pro)?consul", lambda word: BINARY if word[1] else CONSUL, blocks("how-to/migration.md")[name]).replace("10.0.0.", on.cluster.network)
     done = subprocess.run(["sh", "-ec", script.strip() + more], cwd=on.cluster.dir, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=180, check=False,
                           env={**os.environ, "CONSUL_HTTP_ADDR": "%s:%d" % (on.address, HTTP_PORT), "CONSUL_HTTP_TOKEN": on.cluster.token or ""})
     print("$ " + name, done.stdout, sep="\n")
@@ -142,7 +142,7 @@ class NewServer(Server):
         return {**super().config(), "retry_join": [self.cluster.network + str(number) for number in (11, 12, 13)]}
 
     def command(self, path):
-        return [BINARY, "agent", "-config-file", path, "-hcl", blocks("migration.md")["takeover.hcl"].replace("10.0.0.0/24", "127.0.0.0/8")]
+        return [BINARY, "agent", "-config-file", path, "-hcl", blocks("how-to/migration.md")["takeover.hcl"].replace("10.0.0.0/24", "127.0.0.0/8")]
 
 
 class FakeConsul(http.server.BaseHTTPRequestHandler):

@@ -20,11 +20,11 @@ FRAME_TYPES = (1, 2, *range(16, 32))  # hello, refusal, and all of server/replic
 
 
 class Authority:
-    """Made by the commands of docs/security.md."""
+    """Made by the commands of docs/how-to/security.md."""
 
     def __init__(self, folder):
         self.folder, self.ca = folder, str(folder / "consul-agent-ca.pem")
-        self.run(blocks("security.md")["certificates"])
+        self.run(blocks("how-to/security.md")["certificates"])
 
     def run(self, script):
         subprocess.run(["sh", "-ec", script.replace("proconsul ", BINARY + " ")], cwd=self.folder, check=True, capture_output=True)

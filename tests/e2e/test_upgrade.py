@@ -1,4 +1,4 @@
-"""This version and the last release in one cluster: the ways of docs/changes.md."""
+"""This version and the last release in one cluster: the ways of docs/reference/changes.md."""
 import json
 import pathlib
 import subprocess

@@ -7,9 +7,9 @@
  *   gossip_sim pool MEMBERS LOSS BAD     members of a network that loses so many percent of the
  *                                        datagrams die one after the other, and come back; of what
  *                                        one of them sends, BAD percent are lost: a row of the
- * table in docs/gossip.md gossip_sim table                     the whole table gossip_sim cut
- * MEMBERS CUT SECONDS SEED  so many members are cut off from the others for a time: how long until
- * all is as before
+ * table in docs/internals/gossip.md gossip_sim table                     the whole table gossip_sim
+ * cut MEMBERS CUT SECONDS SEED  so many members are cut off from the others for a time: how long
+ * until all is as before
  */
 
 #include <assert.h>
@@ -797,8 +797,8 @@ static void measure_death(struct sim *sim, double *failed_s, double *verdict_s)
     sim_run(sim, (WELL_S + 5) * SECOND_US);
 }
 
-/* Prints a row of the table in docs/gossip.md. `bad_percent`: what the cable of one member loses of
- * all that it sends. */
+/* Prints a row of the table in docs/internals/gossip.md. `bad_percent`: what the cable of one
+ * member loses of all that it sends. */
 static bool measure(uint32_t members, double loss_percent, double bad_percent)
 {
     struct sim sim;

@@ -1,4 +1,4 @@
-"""Differences that stay, each explained in docs/compatibility.md. A rule looks at a step, at where the
+"""Differences that stay, each explained in docs/reference/compatibility.md. A rule looks at a step, at where the
 two answers differ first (path, ours, theirs), and at both answers."""
 import json
 import re

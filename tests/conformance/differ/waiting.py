@@ -33,13 +33,13 @@ class Maker(sequences.Maker):
         return "/v1/kv/${p}" + self.pick(["a", "b", "a/b", "a/c/d"])
 
     def instance(self):
-        """An id stands for one name: see docs/compatibility.md for what a renamed one does."""
+        """An id stands for one name: see docs/reference/compatibility.md for what a renamed one does."""
         service = self.pick(SERVICES)
         return {"ID": service + self.pick(["", "-2"]), "Service": service,
                 "Port": self.pick([80, 81]), "Tags": self.pick([["a"], [], ["b", "a"]])}
 
     def check(self):
-        """Never the same twice, and never another's: see docs/compatibility.md."""
+        """Never the same twice, and never another's: see docs/reference/compatibility.md."""
         return {"CheckID": self.pick(["${p}c", "${p}d"]), "Name": "c", "Status": self.pick(STATUSES),
                 "Output": self.name("o")}
 

@@ -1,4 +1,4 @@
-"""Differences that stay, each explained in docs/dns.md. A rule looks at the question, at the steps that
+"""Differences that stay, each explained in docs/reference/dns.md. A rule looks at the question, at the steps that
 led to it, at the first difference (path, ours, theirs, size of theirs), and at the settings."""
 import json
 

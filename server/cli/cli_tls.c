@@ -61,23 +61,26 @@ static bool pair_begin(struct tls_pair *pair, const struct tls_pair *issuer, con
 {
     X509 *made = pair->certificate = X509_new();
     BIGNUM *serial = BN_new();
+    X509_NAME *subject = X509_NAME_new();
 
     pair->key = EVP_PKEY_Q_keygen(NULL, NULL, "EC", "P-256");
-    const bool good = made != NULL && serial != NULL && pair->key != NULL && days <= TLS_DAYS_MAX &&
-                      X509_set_version(made, X509_VERSION_3) == 1 &&
-                      BN_rand(serial, 127, BN_RAND_TOP_ONE, BN_RAND_BOTTOM_ANY) == 1 &&
-                      BN_to_ASN1_INTEGER(serial, X509_get_serialNumber(made)) != NULL &&
-                      X509_NAME_add_entry_by_txt(X509_get_subject_name(made), "CN", MBSTRING_UTF8,
-                                                 (const unsigned char *)name,
-                                                 (int)strnlen(name, ub_common_name), -1, 0) == 1 &&
-                      X509_set_issuer_name(made, X509_get_subject_name(issuer->certificate)) == 1 &&
-                      X509_gmtime_adj(X509_getm_notBefore(made), -60) != NULL &&
-                      X509_time_adj_ex(X509_getm_notAfter(made), (int)days, 0, NULL) != NULL &&
-                      X509_set_pubkey(made, pair->key) == 1 &&
-                      pair_extend(pair, issuer, NID_subject_key_identifier, "hash") &&
-                      pair_extend(pair, issuer, NID_authority_key_identifier,
-                                  pair == issuer ? "keyid:always" : "keyid,issuer");
+    const bool good =
+        made != NULL && serial != NULL && subject != NULL && pair->key != NULL &&
+        days <= TLS_DAYS_MAX && X509_set_version(made, X509_VERSION_3) == 1 &&
+        BN_rand(serial, 127, BN_RAND_TOP_ONE, BN_RAND_BOTTOM_ANY) == 1 &&
+        BN_to_ASN1_INTEGER(serial, X509_get_serialNumber(made)) != NULL &&
+        X509_NAME_add_entry_by_txt(subject, "CN", MBSTRING_UTF8, (const unsigned char *)name,
+                                   (int)strnlen(name, ub_common_name), -1, 0) == 1 &&
+        X509_set_subject_name(made, subject) == 1 &&
+        X509_set_issuer_name(made, X509_get_subject_name(issuer->certificate)) == 1 &&
+        X509_gmtime_adj(X509_getm_notBefore(made), -60) != NULL &&
+        X509_time_adj_ex(X509_getm_notAfter(made), (int)days, 0, NULL) != NULL &&
+        X509_set_pubkey(made, pair->key) == 1 &&
+        pair_extend(pair, issuer, NID_subject_key_identifier, "hash") &&
+        pair_extend(pair, issuer, NID_authority_key_identifier,
+                    pair == issuer ? "keyid:always" : "keyid,issuer");
 
+    X509_NAME_free(subject);
     BN_free(serial);
     return good;
 }

@@ -186,17 +186,19 @@ static int64_t certificate_seconds_left(const X509 *certificate)
 
 int64_t tls_context_seconds_left(const struct tls_context *context, bool authorities)
 {
-    const STACK_OF(X509_OBJECT) *all =
-        X509_STORE_get0_objects(SSL_CTX_get_cert_store(context->ssl));
+    if (!authorities) {
+        return certificate_seconds_left(SSL_CTX_get0_certificate(context->ssl));
+    }
+    STACK_OF(X509) *all = X509_STORE_get1_all_certs(SSL_CTX_get_cert_store(context->ssl));
     int64_t last = INT64_MAX;
 
-    for (int i = 0; authorities && i < sk_X509_OBJECT_num(all); i++) {
-        const int64_t left =
-            certificate_seconds_left(X509_OBJECT_get0_X509(sk_X509_OBJECT_value(all, i)));
+    for (int i = 0; i < sk_X509_num(all); i++) {
+        const int64_t left = certificate_seconds_left(sk_X509_value(all, i));
 
         last = last == INT64_MAX || (left != INT64_MAX && left > last) ? left : last;
     }
-    return authorities ? last : certificate_seconds_left(SSL_CTX_get0_certificate(context->ssl));
+    sk_X509_pop_free(all, X509_free);
+    return last;
 }
 
 static bool certificate_is_for(X509 *certificate, const char *name)

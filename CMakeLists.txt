@@ -13,12 +13,19 @@ set(PROCONSUL_SANITIZE "" CACHE STRING "Sanitizers, e.g. address,undefined or th
 option(PROCONSUL_FUZZ "Build the fuzz targets (clang)" OFF)
 option(PROCONSUL_TESTS "Build the tests" ON)
 option(PROCONSUL_COVERAGE "Count which lines run (gcov); see tests/coverage" OFF)
+# Off by default, because a newer compiler or library must not break a user's build with a new
+# warning. tests/build.sh turns it on for every development and test build.
+option(PROCONSUL_WERROR "Treat compiler warnings as errors" OFF)
 
 add_compile_definitions(_GNU_SOURCE)
-add_compile_options(-Wall -Wextra -Werror -Wshadow -Wconversion -Wstrict-prototypes
+add_compile_options(-Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes
                     -Wmissing-prototypes -Wpointer-arith -Wcast-qual -fno-common
                     -fstack-protector-strong)
-# Assertions stay on in release: a server that stops is repaired by its peers, a wrong answer is not.
+if(PROCONSUL_WERROR)
+  add_compile_options(-Werror)
+endif()
+# Release builds keep their assertions: the cluster recovers from a crashed server, but not from a
+# wrong response.
 set(CMAKE_C_FLAGS_RELEASE "-O2 -g -fno-plt -fno-math-errno")
 set(CMAKE_C_FLAGS_DEBUG "-O0 -g3")
 if(PROCONSUL_SANITIZE)
@@ -33,7 +40,7 @@ endif()
 if(PROCONSUL_FUZZ)
   if(NOT CMAKE_C_COMPILER_ID STREQUAL "Clang")
     message(FATAL_ERROR "The fuzz targets need clang (Debian: apt-get install clang "
-                        "libclang-rt-14-dev), build with tests/build.sh fuzz.")
+                        "libclang-rt-dev). Build them with tests/build.sh fuzz.")
   endif()
   add_compile_options(-fsanitize=fuzzer-no-link)
 endif()
@@ -45,11 +52,19 @@ if(NOT PKG_CONFIG_FOUND)
   message(FATAL_ERROR "pkg-config is missing. Debian: apt-get install pkg-config")
 endif()
 
-function(proconsul_require target module debian_package)
-  pkg_check_modules(${target} QUIET IMPORTED_TARGET GLOBAL ${module})
+# Defines PkgConfig::<target> from the first of `modules` that is installed, or stops and names the
+# Debian package.
+function(proconsul_require target modules debian_package)
+  pkg_search_module(${target} QUIET IMPORTED_TARGET GLOBAL ${modules})
   if(NOT ${target}_FOUND)
-    message(FATAL_ERROR "${module} is missing. Debian: apt-get install ${debian_package}")
+    list(JOIN modules " or " names)
+    message(FATAL_ERROR "pkg-config cannot find ${names}. Debian: apt-get install ${debian_package}")
   endif()
+  # Debian 13's msgpack-c.pc names the relative directory "include", which CMake rejects. The
+  # headers are on the compiler's default path.
+  list(FILTER ${target}_INCLUDE_DIRS INCLUDE REGEX "^/")
+  set_property(TARGET PkgConfig::${target} PROPERTY INTERFACE_INCLUDE_DIRECTORIES
+               ${${target}_INCLUDE_DIRS})
 endfunction()
 proconsul_require(LIBUV libuv libuv1-dev)
 proconsul_require(LMDB lmdb liblmdb-dev)
@@ -57,10 +72,10 @@ proconsul_require(JANSSON jansson libjansson-dev)
 proconsul_require(CARES libcares libc-ares-dev)
 proconsul_require(OPENSSL openssl libssl-dev)
 proconsul_require(ZLIB zlib zlib1g-dev)
-proconsul_require(MSGPACK msgpack libmsgpack-dev)
+proconsul_require(MSGPACK "msgpack-c;msgpack" libmsgpack-dev) # renamed in version 6
 
-# llhttp: the system's library where there is one, else Debian 12's node-llhttp sources, compiled into
-# the build folder.
+# Use the distribution's llhttp library if it has one. Debian 12 ships only the sources, in
+# node-llhttp, so they are compiled into the program there.
 pkg_check_modules(LLHTTP QUIET IMPORTED_TARGET GLOBAL libllhttp)
 if(LLHTTP_FOUND)
   add_library(llhttp ALIAS PkgConfig::LLHTTP)
@@ -68,8 +83,8 @@ else()
   find_path(LLHTTP_INCLUDE llhttp.h PATHS /usr/share/include/llhttp NO_DEFAULT_PATH)
   find_path(LLHTTP_SOURCES llhttp.c PATHS /usr/share/llhttp NO_DEFAULT_PATH)
   if(NOT LLHTTP_INCLUDE OR NOT LLHTTP_SOURCES)
-    message(FATAL_ERROR "llhttp is missing. Debian 12: apt-get install node-llhttp; "
-                        "newer: apt-get install libllhttp-dev")
+    message(FATAL_ERROR "llhttp is missing. Debian 13: apt-get install libllhttp-dev; "
+                        "Debian 12: apt-get install node-llhttp")
   endif()
   add_library(llhttp_sources STATIC ${LLHTTP_SOURCES}/api.c ${LLHTTP_SOURCES}/http.c
                                     ${LLHTTP_SOURCES}/llhttp.c)

@@ -33,5 +33,6 @@ while [ "$1" != -- ]; do
 done
 shift
 
-cmake -S . -B "build/$kind" -G Ninja -DPROCONSUL_TESTS=ON -DCMAKE_BUILD_TYPE=Debug "$@"
+cmake -S . -B "build/$kind" -G Ninja -DPROCONSUL_TESTS=ON -DPROCONSUL_WERROR=ON \
+    -DCMAKE_BUILD_TYPE=Debug "$@"
 cmake --build "build/$kind" ${targets:+--target $targets}

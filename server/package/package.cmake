@@ -30,7 +30,9 @@ install_output(${CMAKE_INSTALL_DATADIR}/fish/vendor_completions.d/proconsul.fish
 set(debian COMPONENT debian EXCLUDE_FROM_ALL)
 install(FILES ${here}/proconsul.hcl DESTINATION /etc/proconsul.d ${debian})
 install(FILES README.md DESTINATION ${CMAKE_INSTALL_DOCDIR} ${debian})
-file(GLOB llhttp_terms /usr/share/doc/node-llhttp/copyright)
+if(TARGET llhttp_sources) # The program contains llhttp, so the package must carry its license.
+  file(GLOB llhttp_terms /usr/share/doc/node-llhttp/copyright)
+endif()
 install_output(${CMAKE_INSTALL_DOCDIR}/copyright "cat \"${here}/copyright\" ${llhttp_terms}" ${debian})
 install(DIRECTORY docs DESTINATION ${CMAKE_INSTALL_DOCDIR} ${debian})
 install_output(${CMAKE_INSTALL_DOCDIR}/changelog.gz "cat \"${here}/changelog\"" ${debian})

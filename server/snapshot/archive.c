@@ -1,3 +1,5 @@
+/* Writes and reads snapshot archives, the gzipped tar files that operators save and restore. */
+
 #include "server/snapshot/archive.h"
 
 #include <assert.h>
@@ -29,19 +31,19 @@ enum {
     TAR_CHECKSUM_BYTES = 8,
     TAR_TYPE_OFFSET = 156,
     ARCHIVE_PIECE_BYTES = 64 * 1024,
-    ARCHIVE_TAIL_BYTES_MAX = 1024 * 1024, /* of padding behind the archive's end, unpacked */
+    ARCHIVE_TAIL_BYTES_MAX = 1024 * 1024, /* unpacked bytes allowed after the tar end marker */
     ARCHIVE_PATH_BYTES_MAX = 4096,
-    GZIP_WINDOW_BITS = 15 + 16, /* 16: gzip's head and end, not zlib's */
+    GZIP_WINDOW_BITS = 15 + 16, /* Adding 16 selects the gzip wrapper instead of zlib's. */
 };
 
-/* --- temporary files --- */
+/* --- Temporary files --- */
 
 static int archive_code(int error)
 {
     return error == ENOSPC || error == EDQUOT || error == EFBIG ? SNAPSHOT_EFULL : SNAPSHOT_EIO;
 }
 
-/* Adds to the text of a full disk what an operator can do. Returns `rc`. */
+/* If `rc` is SNAPSHOT_EFULL, adds advice for the operator to the message in `err`. Returns `rc`. */
 static int archive_say_full(int rc, const char *folder, struct errmsg *err)
 {
     const struct errmsg cause = *err;
@@ -108,10 +110,10 @@ static int scratch_remove_file(void *host, const char *name, struct errmsg *err)
     return self ? SNAPSHOT_OK : snapshot_dir_remove(host, name, err);
 }
 
-/* Removes the files' names and the folder. Open files stay readable. */
+/* Unlinks the scratch files and removes their directory. Open files stay readable. */
 static void scratch_remove_names(struct scratch *scratch)
 {
-    struct errmsg ignored; /* A file that stays only costs space, until archive_clean. */
+    struct errmsg ignored; /* A leftover file only uses space until archive_clean runs. */
 
     if (scratch->dir != NULL) {
         (void)snapshot_dir_visit(scratch->dir, scratch_remove_file, scratch->dir, &ignored);
@@ -141,22 +143,22 @@ void archive_clean(const char *folder)
         const int size =
             snprintf(scratch.path, sizeof(scratch.path), "%s/%s", folder, entry->d_name);
 
-        if (strlen(entry->d_name) != sizeof(prefix) - 1 + 6 || /* mkdtemp's six */
+        if (strlen(entry->d_name) != sizeof(prefix) - 1 + 6 || /* mkdtemp adds six characters. */
             strncmp(entry->d_name, prefix, sizeof(prefix) - 1) != 0 ||
             (size_t)size >= sizeof(scratch.path)) {
             continue;
         }
-        if (unlink(scratch.path) != 0 && /* A folder. */
+        if (unlink(scratch.path) != 0 && /* The entry is a directory. */
             snapshot_dir_open_existing(scratch.path, &scratch.dir, &ignored) == SNAPSHOT_OK) {
             scratch_close(&scratch);
         }
     }
     if (dir != NULL) {
-        (void)closedir(dir); /* Only read from. */
+        (void)closedir(dir); /* The directory was only read. */
     }
 }
 
-/* --- saving --- */
+/* --- Saving an archive --- */
 
 struct archive_writer {
     int fd;
@@ -170,7 +172,7 @@ struct archive_writer {
 
 static int writer_deflate(struct archive_writer *writer, const void *data, size_t size, int flush)
 {
-    writer->stream.next_in = (Bytef *)(uintptr_t)data; /* zlib only reads it. */
+    writer->stream.next_in = (Bytef *)(uintptr_t)data; /* zlib does not modify the input. */
     writer->stream.avail_in = (uInt)size;
     assert(size <= UINT32_MAX);
     do {
@@ -192,7 +194,8 @@ static int writer_deflate(struct archive_writer *writer, const void *data, size_
     return SNAPSHOT_OK;
 }
 
-/* The header of a plain file with mode 0600 and owner 0. Source: POSIX.1-1988 ustar. */
+/* Builds the tar header of a regular file with mode 0600 and owner 0. Source: POSIX.1-1988
+ * ustar. */
 static void tar_header(uint8_t out[TAR_BLOCK_BYTES], const char *name, uint64_t size,
                        int64_t now_ms)
 {
@@ -206,7 +209,7 @@ static void tar_header(uint8_t out[TAR_BLOCK_BYTES], const char *name, uint64_t 
     memcpy(text + 116, "0000000", 8);
     if (size < (uint64_t)1 << 33) {
         (void)snprintf(text + TAR_SIZE_OFFSET, TAR_SIZE_BYTES, "%011" PRIo64, size);
-    } else { /* 8 GiB and more: GNU's binary form, which Go reads, too. */
+    } else { /* Sizes of 8 GiB and more use GNU tar's binary encoding, which Go also reads. */
         out[TAR_SIZE_OFFSET] = 0x80;
         for (size_t i = 0; i < 8; i++) {
             out[TAR_SIZE_OFFSET + 4 + i] = (uint8_t)(size >> (8 * (7 - i)));
@@ -216,7 +219,7 @@ static void tar_header(uint8_t out[TAR_BLOCK_BYTES], const char *name, uint64_t 
                    (uint64_t)(now_ms / 1000) & UINT64_C(0x1ffffffff));
     memset(text + TAR_CHECKSUM_OFFSET, ' ', TAR_CHECKSUM_BYTES);
     text[TAR_TYPE_OFFSET] = '0';
-    memcpy(text + 257, "ustar", 6); /* with its NUL */
+    memcpy(text + 257, "ustar", 6); /* includes the terminating NUL */
     text[263] = '0';
     text[264] = '0';
     for (size_t i = 0; i < TAR_BLOCK_BYTES; i++) {
@@ -279,8 +282,9 @@ static int writer_state(struct archive_writer *writer, int64_t now_ms,
     return rc == SNAPSHOT_OK ? writer_pad(writer, offset) : rc;
 }
 
-/* hashicorp/raft's SnapshotMeta, but without its "Peers", which repeats the servers in another
- * encoding. Its Version says who can read state.bin: ARCHIVE_VERSION. */
+/* Writes meta.json in the form of hashicorp/raft's SnapshotMeta. "Peers" is left empty because it
+ * only repeats the servers in another encoding. "Version" tells a reader which format state.bin has
+ * (see ARCHIVE_VERSION). */
 static void put_meta(struct buffer *out, unsigned version, const struct snapshot_meta *meta,
                      struct slice servers, int64_t now_ms)
 {
@@ -300,7 +304,7 @@ static void put_meta(struct buffer *out, unsigned version, const struct snapshot
     buffer_append_text(out, "}\n");
 }
 
-/* The checksum of the archive's description. */
+/* Computes the SHA-256 checksum of meta.json. */
 static int sum_meta(const struct buffer *meta, char sum[SHA256_TEXT_BYTES + 1], struct errmsg *err)
 {
     struct sha256 sha256;
@@ -316,7 +320,7 @@ static int64_t archive_now_ms(void)
 {
     struct timespec now = {0};
 
-    (void)clock_gettime(CLOCK_REALTIME, &now); /* Fails for an unknown clock only. */
+    (void)clock_gettime(CLOCK_REALTIME, &now); /* This fails only for an unknown clock. */
     return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
 }
 
@@ -372,7 +376,7 @@ static int archive_write(struct snapshot_file state, unsigned version,
         writer->version = version;
         rc = writer_content(writer, meta, servers);
         *bytes = writer->offset;
-        (void)deflateEnd(&writer->stream); /* Fails when output is left, and none is. */
+        (void)deflateEnd(&writer->stream); /* This fails only if output is pending. */
     } else {
         (void)errmsg_set(err, rc, "out of memory");
     }
@@ -422,7 +426,7 @@ int archive_save(struct store *store, const struct raft_configuration *configura
     return archive_say_full(rc, folder, err);
 }
 
-/* --- opening --- */
+/* --- Opening an archive --- */
 
 enum archive_member { MEMBER_NONE, MEMBER_META, MEMBER_STATE, MEMBER_SUMS };
 
@@ -431,13 +435,13 @@ struct archive {
     struct snapshot_reader reader;
     bool reader_open;
     struct restore_sum sum;
-    /* Instead of the reader, for Consul's format: */
+    /* The next fields replace `reader` when state.bin is in Consul's format. */
     struct archive_import *import;
-    char *mapped;          /* state.bin; NULL: it is ours */
-    struct reader rest;    /* of that */
-    struct buffer piece;   /* what was translated last */
-    struct reader records; /* the rest of that */
-    /* The next fields are used while it is unpacked. */
+    char *mapped;          /* state.bin mapped into memory; NULL if it is in Proconsul's format */
+    struct reader rest;    /* the part of `mapped` that is not translated yet */
+    struct buffer piece;   /* the most recently translated records */
+    struct reader records; /* the unread part of `piece` */
+    /* The remaining fields are used while the archive is being unpacked. */
     int fd;
     uint64_t state_bytes_max;
     uint64_t state_bytes;
@@ -446,11 +450,11 @@ struct archive {
     struct buffer sums;
     bool seen[MEMBER_SUMS + 1];
     enum archive_member member;
-    uint64_t left;       /* of the member */
-    size_t padding_left; /* behind it */
+    uint64_t left;       /* unread bytes of the current tar member */
+    size_t padding_left; /* unread padding bytes after the current member */
     bool ended;
-    uint64_t tail_bytes; /* behind the end */
-    size_t header_bytes; /* gathered */
+    uint64_t tail_bytes; /* bytes seen after the tar end marker */
+    size_t header_bytes; /* bytes collected in `header` so far */
     uint8_t header[TAR_BLOCK_BYTES];
     struct errmsg *err;
 };
@@ -499,7 +503,7 @@ static bool tar_checksum_right(const uint8_t *header)
            expected == sum;
 }
 
-/* Reads the gathered header, and prepares for the member's bytes. */
+/* Parses the collected tar header and prepares to receive the member's content. */
 static int archive_member_begin(struct archive *archive)
 {
     static const char *const names[] = {
@@ -521,7 +525,7 @@ static int archive_member_begin(struct archive *archive)
     }
     memcpy(name, header, TAR_NAME_BYTES);
     for (char *at = name; *at != '\0';
-         at++) { /* The name is a stranger's and goes into an error text. */
+         at++) { /* The name is untrusted and may appear in an error message, so sanitize it. */
         *at = *at < ' ' || *at == '"' || *at > '~' ? '?' : *at;
     }
     archive->member = MEMBER_NONE;
@@ -569,8 +573,9 @@ static int archive_member_bytes(struct archive *archive, const uint8_t *data, si
     return to->failed ? errmsg_set(archive->err, SNAPSHOT_ENOMEM, "out of memory") : SNAPSHOT_OK;
 }
 
-/* Takes unpacked bytes. What follows the end is not looked at, as in Go, but there is little of it:
- * a small archive can hold hundreds of gigabytes that somebody must unpack. */
+/* Feeds decompressed bytes to the tar parser. Like Go, the parser ignores data after the end
+ * marker. The amount of such data is limited, because a small archive could otherwise expand to
+ * hundreds of gigabytes. */
 static int archive_take(struct archive *archive, const uint8_t *data, size_t size)
 {
     int rc = SNAPSHOT_OK;
@@ -606,7 +611,7 @@ static int archive_take(struct archive *archive, const uint8_t *data, size_t siz
     return rc;
 }
 
-/* The compressed file, read piece by piece. */
+/* The compressed file, which is read in chunks. */
 struct archive_input {
     int fd;
     uint64_t offset;
@@ -686,14 +691,14 @@ static int archive_unpack(struct archive *archive, int from)
     if (rc == SNAPSHOT_OK) {
         rc = archive_inflate(archive, input, &stream, piece);
     }
-    (void)inflateEnd(&stream); /* Fails for a stream without state only. */
+    (void)inflateEnd(&stream); /* This fails only for an uninitialized stream. */
 free_memory:
     free(input);
     free(piece);
     return rc;
 }
 
-/* Whether SHA256SUMS has a line of this file, and it is right. */
+/* Checks that SHA256SUMS lists the file `name` with the checksum `sum`. */
 static int archive_check_sum(struct archive *archive, const char *name, const char *sum)
 {
     char line[2 * SHA256_TEXT_BYTES];
@@ -745,7 +750,7 @@ static int archive_check_meta(struct archive *archive)
         return archive_bad(archive->err,
                            "failed to decode snapshot metadata: meta.json is no JSON object");
     }
-    /* Our own state.bin says that itself, and better. */
+    /* For Proconsul's format, the header of state.bin overwrites these values later. */
     archive->reader.meta.index = (uint64_t)json_integer_value(json_object_get(root, "Index"));
     archive->reader.meta.term = (uint64_t)json_integer_value(json_object_get(root, "Term"));
     archive->reader.meta.bytes = archive->state_bytes;
@@ -938,11 +943,10 @@ void archive_free(struct archive *archive)
         snapshot_reader_close(&archive->reader);
     }
     if (archive->fd >= 0) {
-        (void)close(
-            archive->fd); /* A failure loses nothing: the file was only read, or is given up. */
+        (void)close(archive->fd); /* The file is temporary, so an error loses nothing. */
     }
     if (archive->mapped != NULL) {
-        (void)munmap(archive->mapped, archive->state_bytes); /* It is one mapping. */
+        (void)munmap(archive->mapped, archive->state_bytes); /* This cannot fail. */
     }
     buffer_deinit(&archive->piece);
     scratch_close(&archive->scratch);

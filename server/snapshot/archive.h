@@ -1,10 +1,14 @@
 #ifndef SERVER_SNAPSHOT_ARCHIVE_H
 #define SERVER_SNAPSHOT_ARCHIVE_H
 
-/* The state as operators save and restore it: a gzipped tar file with meta.json, state.bin and
- * SHA256SUMS, as Consul's are. state.bin is in the format of docs/internals/snapshot-format.md, or
- * in Consul's where the caller brings a translation. All functions but _free take as long as the
- * state is large: for workers. */
+/* Snapshot archives, which operators use to save and restore the state. As in Consul, an archive is
+ * a gzipped tar file that contains meta.json, state.bin and SHA256SUMS. state.bin has the format
+ * described in docs/internals/snapshot-format.md, or Consul's format if the caller supplies a
+ * translator.
+ *
+ * Saving and reading an archive take time proportional to the size of the state, so they must run
+ * on a worker thread. Functions that return int return an enum snapshot_error and describe a
+ * failure in `err`. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -15,68 +19,80 @@
 #include "server/state/restore.h"
 
 enum {
-    /* The "Version" in meta.json. Consul takes 0 and 1 and refuses others before it changes
-     * anything; state.bin would mean nothing to it. Older archives of ours say 1, and can still be
-     * read. */
+    /* The "Version" field of meta.json. Consul accepts only 0 and 1, so it rejects a Proconsul
+     * archive, which it could not read, before it changes anything. Older Proconsul archives have
+     * version 1 and are still readable. */
     ARCHIVE_VERSION = 2,
-    ARCHIVE_META_BYTES_MAX = 256 * 1024, /* of meta.json */
-    ARCHIVE_SUMS_BYTES_MAX = 4 * 1024,   /* of SHA256SUMS */
+    ARCHIVE_META_BYTES_MAX = 256 * 1024, /* maximum size of meta.json */
+    ARCHIVE_SUMS_BYTES_MAX = 4 * 1024,   /* maximum size of SHA256SUMS */
 };
 
-/* A new file in `folder` that has no name: it is gone when it is closed, or with the process. `*fd`
- * is owned by the caller. SNAPSHOT_EFULL, SNAPSHOT_EIO. */
+/* Creates an unlinked temporary file in the directory `folder`. The file disappears when it is
+ * closed or the process exits. The caller owns `*fd`. Fails with SNAPSHOT_EFULL or SNAPSHOT_EIO. */
 int archive_file_open(const char *folder, int *fd, struct errmsg *err);
-/* Writes all of it. SNAPSHOT_EFULL: the text says where to make room. */
+/* Writes all of `bytes` to `fd` at `offset`. Fails with SNAPSHOT_EIO, or with SNAPSHOT_EFULL and a
+ * message that asks the operator to free space in `folder`. */
 int archive_file_write(const char *folder, int fd, struct slice bytes, uint64_t offset,
                        struct errmsg *err);
 
-/* Writes state.bin in Consul's format into `fd`, which is in `folder`, and sets index, term and
- * bytes of `meta`. Errors as archive_file_write. */
+/* A callback that writes state.bin in Consul's format to `fd`, a file in the directory `folder`. It
+ * sets `index`, `term` and `bytes` in `meta`, and reports errors like archive_file_write. */
 typedef int (*archive_export)(struct store *store, const char *folder, int fd,
                               struct snapshot_meta *meta, struct errmsg *err);
 
-/* Reads state.bin in Consul's format: a part of its owner's memory, as long as the archive. */
+/* A translator for a state.bin in Consul's format. The caller embeds it in a struct of its own,
+ * which must outlive the archive. */
 struct archive_import {
-    /* Translates what comes next in `state` into any number of records (restore_record_put).
-     * `first`: that is its beginning, for it is read twice. False: `err` says why not. */
+    /* Translates the next item in `state` and appends any number of records to `piece` with
+     * restore_record_put. `first` is true at the start of the file, which is read twice. On
+     * failure, returns false and sets `err`. */
     bool (*next)(struct archive_import *import, struct reader *state, bool first,
                  struct buffer *piece, struct errmsg *err);
-    struct restore_origin origin; /* zeroed at first; its index stays 0 for an archive of ours */
+    struct restore_origin origin; /* initially zero; its index stays 0 for a Proconsul archive */
 };
 
-/* Writes the state into a file that has no name: `*fd`, owned by the caller, positioned anywhere,
- * of `*bytes` bytes. `servers` is the configuration for people: a JSON array. `folder` is where the
- * file and what it is made from lie meanwhile. SNAPSHOT_EFULL: the text says where to make room. */
+/* Saves the state as an archive in an unlinked temporary file and fills `*meta`. The caller owns
+ * `*fd`, whose file position is unspecified. `*bytes` receives the file size. `servers` is a JSON
+ * array that describes the Raft configuration in meta.json. All temporary files are created in the
+ * directory `folder`. If the disk is full, fails with SNAPSHOT_EFULL and a message that says where
+ * to free space. */
 int archive_save(struct store *store, const struct raft_configuration *configuration,
-                 struct slice servers, archive_export exporter /* NULL: our format */,
+                 struct slice servers, archive_export exporter /* NULL: Proconsul's format */,
                  const char *folder, struct snapshot_meta *meta, int *fd, uint64_t *bytes,
                  struct errmsg *err);
 
-/* Removes what a crash amid any of this has left in the folder. Nobody may be at work there. */
+/* Removes the temporary archive files that a crash left in the directory `folder`. Errors are
+ * ignored. No archive operation may be running in that directory. */
 void archive_clean(const char *folder);
 
 struct archive;
-/* Unpacks and checks all of the file: sums, every byte of the state, every record. Untrusted.
- * Borrows `from` for the call, and reads it from its beginning, wherever it is positioned. Returns
- * owned. SNAPSHOT_ECORRUPT and SNAPSHOT_EFORMAT: not restorable, the text says why, as Consul's
- * does where it has one. SNAPSHOT_EFULL: as archive_save. */
+/* Unpacks the untrusted archive file `from` into the directory `folder` and verifies its checksums
+ * and every record. The descriptor is borrowed for the call and is read from offset 0, whatever its
+ * position. The caller frees `*out` with archive_free.
+ *
+ * Fails with SNAPSHOT_ECORRUPT or SNAPSHOT_EFORMAT if the archive cannot be restored, using
+ * Consul's message where Consul has one. Fails with SNAPSHOT_EFULL like archive_save. */
 int archive_open(int from, const char *folder, uint64_t state_bytes_max,
-                 struct archive_import *import /* NULL: only ours are taken */,
+                 struct archive_import *import /* NULL: reject Consul's format */,
                  struct archive **out, struct errmsg *err);
-/* The number of its records, and their common checksum. */
+/* Returns the number of records to restore and their combined checksum. The result is valid until
+ * archive_free. */
 const struct restore_sum *archive_sum(const struct archive *archive);
-/* meta.json as it is; valid as long as the archive. */
+/* Returns the unmodified content of meta.json. The result is valid until archive_free. */
 struct slice archive_description(const struct archive *archive);
-/* What state.bin says of itself. */
+/* Returns the metadata of state.bin. For Consul's format, only index, term and size are set. The
+ * result is valid until archive_free. */
 const struct snapshot_meta *archive_meta(const struct archive *archive);
-/* Appends the next records (restore_record_put), about `bytes_max` of them. SNAPSHOT_ENOTFOUND: all
- * were given out. */
+/* Appends about `bytes_max` bytes of the next records to `out`, encoded with restore_record_put.
+ * Skips the tables that a restore does not replace. Returns SNAPSHOT_ENOTFOUND when no records are
+ * left. */
 int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max, struct errmsg *err);
-/* Instead of archive_next, for looking only: the next record of any table, as snapshot_reader_next
- * hands them out; borrowed until the next call. */
+/* Returns the next record of any table, for callers that inspect the archive instead of restoring
+ * it with archive_next. `*key` and `*value` are valid until the next call. Returns
+ * SNAPSHOT_ENOTFOUND after the last record. */
 int archive_record(struct archive *archive, enum store_table *table, struct slice *key,
                    struct slice *value, struct errmsg *err);
-/* Accepts NULL. */
+/* Frees the archive and its temporary files. Accepts NULL. */
 void archive_free(struct archive *archive);
 
 #endif

@@ -1,3 +1,5 @@
+/* Verifies the snapshot files of a data directory and prints a report about them. */
+
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -5,14 +7,15 @@
 #include "server/snapshot/inspect.h"
 #include "server/snapshot/snapshot_internal.h"
 
+/* The maximum number of snapshot files that one inspection covers. */
 enum { SNAPSHOT_INSPECT_FILES_MAX = 64 };
 
 struct snapshot_inspect_files {
     size_t count;
-    struct snapshot_meta metas[SNAPSHOT_INSPECT_FILES_MAX]; /* what their names say */
+    struct snapshot_meta metas[SNAPSHOT_INSPECT_FILES_MAX]; /* parsed from the file names */
 };
 
-/* By term and index, newest first. */
+/* Adds a complete snapshot file to the list, which is sorted by term and index, newest first. */
 static int inspect_collect(void *host, const char *name, struct errmsg *err)
 {
     struct snapshot_inspect_files *files = host;
@@ -35,7 +38,7 @@ static int inspect_collect(void *host, const char *name, struct errmsg *err)
     return SNAPSHOT_OK;
 }
 
-/* Keys are any bytes: those that are no plain text are shown as in C. */
+/* Prints a key in quotes. Keys may contain any bytes, so unprintable ones use C escapes. */
 static void inspect_text(FILE *out, struct slice text)
 {
     (void)fputc('"', out);
@@ -81,7 +84,7 @@ static int inspect_records(struct snapshot_reader *reader, bool records, FILE *o
         if (last != NULL && (rc != SNAPSHOT_OK || table != last)) {
             (void)fprintf(out, "  table %s records=%" PRIu64 " bytes=%" PRIu64 "\n", last->name,
                           count, bytes);
-            (void)fflush(out); /* A large one takes a while: show where it is. */
+            (void)fflush(out); /* Show progress, because a large snapshot takes a while. */
             count = 0;
             bytes = 0;
         }

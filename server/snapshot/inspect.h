@@ -1,7 +1,8 @@
 #ifndef SERVER_SNAPSHOT_INSPECT_H
 #define SERVER_SNAPSHOT_INSPECT_H
 
-/* Looking into snapshots: for operators. Changes nothing; works beside a running server. */
+/* Lets operators inspect snapshot files. Inspection is read-only and is safe while the server is
+ * running. */
 
 #include <stdbool.h>
 #include <stdio.h>
@@ -9,15 +10,17 @@
 #include "kv/errmsg.h"
 
 struct snapshot_inspect_options {
-    const char *dir;  /* of the snapshots */
-    const char *name; /* a file of it; NULL: all that are whole (verify), the newest (records) */
-    bool records;     /* print every record, not only the tables */
+    const char *dir; /* the snapshot directory */
+    /* One file in `dir`. NULL selects every complete snapshot, or only the newest if `records` is
+     * set. */
+    const char *name;
+    bool records; /* whether to print every record in addition to the table summaries */
 };
 
-/* Reads the snapshot, or each one of the folder, and checks every byte; prints to `out` what it is
- * of, its servers, and a line for each table. With several the first error is returned, after all
- * were looked at; each damaged one has its line. Errors as snapshot_verify; SNAPSHOT_ENOTFOUND:
- * there is none. */
+/* Verifies every byte of the selected snapshots. For each one, prints its metadata, its servers, a
+ * line per table and the result to `out`. A damaged snapshot does not stop the inspection of the
+ * others, and the first error is returned at the end. Fails like snapshot_verify, or with
+ * SNAPSHOT_ENOTFOUND if there is no snapshot. */
 int snapshot_inspect(const struct snapshot_inspect_options *options, FILE *out, struct errmsg *err);
 
 #endif

@@ -1,3 +1,5 @@
+/* Incremental SHA-256 on top of OpenSSL's EVP interface. */
+
 #include "server/snapshot/sha256.h"
 
 #include <openssl/evp.h>

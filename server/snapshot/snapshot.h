@@ -1,16 +1,19 @@
 #ifndef SERVER_SNAPSHOT_SNAPSHOT_H
 #define SERVER_SNAPSHOT_SNAPSHOT_H
 
-/* Snapshots: the replicated state at one Raft index as one file, with which a log can be cut short,
- * a lagging server brought up to date, and a lost state rebuilt. The file is a logical dump: equal
- * states give equal bytes on every machine. Its layout: docs/internals/snapshot-format.md.
+/* Raft snapshots. A snapshot is one file that holds the replicated state at one Raft index.
+ * Snapshots are used to truncate the log, to bring a lagging server up to date and to rebuild a
+ * lost state. The file is a logical dump, so equal states produce equal bytes on every machine.
+ * docs/internals/snapshot-format.md describes the layout.
  *
- * A file is there under its name only when all of it is on disk: written under another name,
- * synced, renamed, the folder synced. So whoever finds one may rely on it; and all that is read
- * back is checked again, because disks are not.
+ * A snapshot gets its final name only when it is completely on disk. It is written under a
+ * temporary name, synced and renamed, and then the directory is synced. Readers still verify
+ * everything they read, because disks can corrupt data.
  *
- * Threads: a snapshot_dir may be used by several at once; everything else belongs to one at a time.
- * Functions that say "worker" take as long as the state is large and must not run on the loop. */
+ * Several threads may share a snapshot_dir. Every other object is used by one thread at a time.
+ * Functions marked "worker thread only" take time proportional to the size of the state and must
+ * not run on the event loop. Functions that return int return an enum snapshot_error and describe a
+ * failure in `err`. */
 
 #include <stdatomic.h>
 #include <stdbool.h>
@@ -26,134 +29,161 @@ enum snapshot_error {
     SNAPSHOT_OK = 0,
     SNAPSHOT_ENOMEM = -1,
     SNAPSHOT_EIO = -2,
-    SNAPSHOT_EFULL = -3,     /* the disk (or the store's file) is full; nothing has changed */
-    SNAPSHOT_ECORRUPT = -4,  /* damaged, or not what was promised; file and offset in the message */
-    SNAPSHOT_EFORMAT = -5,   /* written by a newer version */
-    SNAPSHOT_ENOTFOUND = -6, /* no such snapshot */
-    SNAPSHOT_EINVAL = -7,    /* beyond a limit, or out of order */
+    SNAPSHOT_EFULL = -3, /* The disk or the store's file is full. Nothing has changed. */
+    /* The file is damaged or is not the expected one. The message names the file and offset. */
+    SNAPSHOT_ECORRUPT = -4,
+    SNAPSHOT_EFORMAT = -5,   /* The file was written by a newer version. */
+    SNAPSHOT_ENOTFOUND = -6, /* The snapshot does not exist. */
+    SNAPSHOT_EINVAL = -7,    /* A limit was exceeded, or a chunk arrived out of order. */
     SNAPSHOT_ECANCELLED = -8,
 };
+/* Returns a static description of an enum snapshot_error value. */
 const char *snapshot_strerror(int code);
 
 enum {
-    SNAPSHOT_KEPT = 2,      /* newest ones that stay; one could have been damaged since */
-    SNAPSHOT_LIST_MAX = 16, /* newest ones that a listing tells of */
+    SNAPSHOT_KEPT = 2,      /* number of snapshots retained, in case the newest gets damaged */
+    SNAPSHOT_LIST_MAX = 16, /* maximum number of snapshots in a listing */
+    /* The buffer size for a snapshot's file name. */
     SNAPSHOT_NAME_BYTES_MAX = 96,
-    SNAPSHOT_CHUNK_BYTES_MAX = 1024 * 1024,       /* of one piece on its way to another server */
-    SNAPSHOT_RECORD_BYTES_MAX = 64 * 1024 * 1024, /* key and value of one record */
+    SNAPSHOT_CHUNK_BYTES_MAX = 1024 * 1024, /* maximum size of a chunk sent to another server */
+    SNAPSHOT_RECORD_BYTES_MAX = 64 * 1024 * 1024, /* maximum size of a record's key plus value */
 };
+/* The maximum size of a snapshot file (1 TiB). */
 #define SNAPSHOT_FILE_BYTES_MAX ((uint64_t)1 << 40)
 
-/* What a snapshot is of, and which file it is: (index, term, bytes, checksum) name its content. */
+/* Describes a snapshot. Together, `index`, `term`, `bytes` and `checksum` identify its content. */
 struct snapshot_meta {
-    raft_index index; /* the last entry applied to it */
-    raft_term term;   /* that entry's */
-    uint64_t bytes;   /* of the file */
+    raft_index index; /* index of the last log entry that the snapshot includes */
+    raft_term term;   /* term of that entry */
+    uint64_t bytes;   /* file size */
     uint32_t checksum;
-    struct raft_configuration configuration; /* as of `index`, with its own entry's index */
+    struct raft_configuration configuration; /* the Raft configuration in effect at `index` */
 };
 
-/* Between a worker and whoever waits for it. Zeroed to begin with. */
+/* Lets another thread throttle, watch and cancel a worker's snapshot operation. Initialize it to
+ * zero. */
 struct snapshot_task {
-    uint64_t bytes_per_s_max;   /* 0: as fast as the disk takes it */
-    atomic_uint_fast64_t bytes; /* done so far, for display */
-    atomic_bool cancel;         /* ends the work soon, with SNAPSHOT_ECANCELLED */
+    uint64_t bytes_per_s_max;   /* write rate limit; 0 means unlimited */
+    atomic_uint_fast64_t bytes; /* bytes processed so far, for progress reports */
+    atomic_bool cancel; /* Setting this makes the operation fail soon with SNAPSHOT_ECANCELLED. */
 };
 
-/* --- the folder --- */
+/* --- The snapshot directory --- */
 
 struct snapshot_dir;
-/* Creates the folder if it is missing (its parent must exist). Returns owned. */
+/* Opens the snapshot directory and creates it if it is missing. The parent directory must exist.
+ * The caller closes `*out` with snapshot_dir_close. Fails on I/O errors or when out of memory. */
 int snapshot_dir_open(const char *path, struct snapshot_dir **out, struct errmsg *err);
-/* Nothing may be open in it. Accepts NULL. */
+/* Closes and frees `dir`. Everything that was opened in it must be closed first. Accepts NULL. */
 void snapshot_dir_close(struct snapshot_dir *dir);
 
-/* The snapshots there are, newest (by term, then index) first, at most `out_max`; `*count` is how
- * many. Only beginning and end of each are looked at: quick. A damaged one, or one of a newer
- * version, is left where it is, told of in the server's log, and not listed. */
+/* Stores up to `out_max` snapshots in `out`, newest first (by term, then index), and their number
+ * in `*count`. The call is fast because it reads only each file's header and trailer. A file that
+ * is damaged or has a newer format is logged, skipped and left on disk. Fails with SNAPSHOT_EIO or
+ * SNAPSHOT_ENOMEM. */
 int snapshot_list(struct snapshot_dir *dir, struct snapshot_meta *out, size_t out_max,
                   size_t *count, struct errmsg *err);
-/* The first of these. SNAPSHOT_ENOTFOUND. */
+/* Stores the newest snapshot that snapshot_list would report in `*out`. Fails with
+ * SNAPSHOT_ENOTFOUND if there is none. */
 int snapshot_latest(struct snapshot_dir *dir, struct snapshot_meta *out, struct errmsg *err);
-/* Removes all but the newest `keep` sound ones, and what a crash left of a write. Damaged ones
- * stay. Not while a snapshot is being written. */
+/* Removes all valid snapshots except the newest `keep` (at least 1), and any unfinished file that a
+ * crashed writer left. Damaged snapshots are not removed. It must not be called while a snapshot is
+ * being written. Stops at the first I/O error. */
 int snapshot_prune(struct snapshot_dir *dir, size_t keep, struct errmsg *err);
 
-/* --- writing --- */
+/* --- Writing --- */
 
 struct snapshot_writer;
-/* Begins a snapshot of the store as it is now: opens a read transaction, quick, for the loop.
- * `configuration` is the newest one at or before the applied index; copied. The store must outlive
- * the writer. Returns owned. SNAPSHOT_EINVAL: nothing was applied yet. */
+/* Starts a snapshot of the store's current state. It only opens a read transaction, so it may run
+ * on the event loop. `configuration` is copied and must be the newest one at or before the applied
+ * index. The store must outlive the writer. The caller frees `*out` with snapshot_writer_free.
+ * Fails with SNAPSHOT_EINVAL if no log entry has been applied yet. */
 int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
                           const struct raft_configuration *configuration,
                           struct snapshot_writer **out, struct errmsg *err);
-/* Worker. Writes it, makes it durable, and prunes the folder to SNAPSHOT_KEPT. One at a time per
- * folder. `task` may be NULL. On success `*meta` is filled, and the log may be told
- * (wal_snapshot_synced); on failure the folder has what it had before. A snapshot of the same term
- * and index that was there is replaced. */
+/* Writes the snapshot, makes it durable and prunes the directory to SNAPSHOT_KEPT snapshots. An
+ * existing snapshot with the same term and index is replaced. Worker thread only, and only one
+ * writer may run per directory. `task` may be NULL.
+ *
+ * On success, fills `*meta`, and the caller may then call wal_snapshot_synced. On failure, the
+ * existing snapshots remain. */
 int snapshot_writer_run(struct snapshot_writer *writer, struct snapshot_task *task,
                         struct snapshot_meta *meta, struct errmsg *err);
-/* Ends the transaction. Accepts NULL. */
+/* Ends the writer's read transaction and frees the writer. Accepts NULL. */
 void snapshot_writer_free(struct snapshot_writer *writer);
-/* All of the above in one call. Worker. */
+/* Calls snapshot_writer_begin, snapshot_writer_run and snapshot_writer_free, and returns the first
+ * error. Worker thread only. */
 int snapshot_write(struct snapshot_dir *dir, struct store *store,
                    const struct raft_configuration *configuration, struct snapshot_task *task,
                    struct snapshot_meta *meta, struct errmsg *err);
 
-/* --- loading --- */
+/* --- Loading --- */
 
-/* Worker. Checks the whole file, then replaces the store's content by it in one transaction (see
- * store_load): readers see the old state or the new one, and applied term and index are the
- * snapshot's. Nobody may write to the store meanwhile. `meta` names the snapshot. On failure the
- * store is as it was. */
+/* Verifies the snapshot that `meta` identifies, then replaces the store's content with it in one
+ * transaction (see store_load). Readers see either the old state or the new one. The store's
+ * applied term and index become those of the snapshot. On failure, the store is unchanged. Worker
+ * thread only, and nothing else may write to the store during the call. `task` may be NULL. */
 int snapshot_load(struct snapshot_dir *dir, const struct snapshot_meta *meta, struct store *store,
                   struct snapshot_task *task, struct errmsg *err);
-/* Worker. Checks every byte. */
+/* Verifies every byte of the snapshot that `meta` identifies. Fails with SNAPSHOT_ECORRUPT if the
+ * file is damaged, SNAPSHOT_EFORMAT if its format is newer, or SNAPSHOT_ENOTFOUND if it is missing.
+ * Worker thread only. `task` may be NULL. */
 int snapshot_verify(struct snapshot_dir *dir, const struct snapshot_meta *meta,
                     struct snapshot_task *task, struct errmsg *err);
 
-/* --- sending --- */
+/* --- Sending --- */
 
-/* An open snapshot; stays readable when the folder is pruned. */
+/* An open snapshot file. It stays readable even if pruning removes it from the directory. */
 struct snapshot_file {
     struct snapshot_dir *dir; /* borrowed */
     int fd;
     uint64_t bytes;
 };
-/* SNAPSHOT_ENOTFOUND: pruned since it was listed. */
+/* Opens the snapshot that `meta` identifies. The caller closes `*out` with snapshot_file_close.
+ * Fails with SNAPSHOT_ENOTFOUND if the snapshot was pruned or replaced since it was listed. */
 int snapshot_file_open(struct snapshot_dir *dir, const struct snapshot_meta *meta,
                        struct snapshot_file *out, struct errmsg *err);
-/* Reads up to `size` bytes at `offset`; `*got` is less only at the end of the file, 0 behind it.
- * May wait for the disk. */
+/* Reads up to `size` bytes at `offset` and stores the count in `*got`. The count is short only at
+ * the end of the file, and 0 past the end. The call may block on the disk. Fails with SNAPSHOT_EIO,
+ * or with SNAPSHOT_ECORRUPT if the file has been truncated. */
 int snapshot_file_read(const struct snapshot_file *file, uint64_t offset, void *out, size_t size,
                        size_t *got, struct errmsg *err);
+/* Closes the file. Closing it again does nothing. */
 void snapshot_file_close(struct snapshot_file *file);
 
-/* --- receiving --- */
+/* --- Receiving --- */
 
 struct snapshot_receive;
-/* Begins to receive what `offer` names (its configuration is not looked at: the file has its own),
- * or goes on with what is there of that very file from before, also from before a restart. Removes
- * what was received of others. Untrusted: SNAPSHOT_EINVAL beyond a limit. SNAPSHOT_EFULL: no room
- * for all of it. Returns owned. */
+/* Starts to receive the snapshot that the untrusted `offer` describes. If part of the same snapshot
+ * was received earlier, even before a restart, the transfer resumes there. Partial files of other
+ * snapshots are removed. The offer's configuration is ignored, because the file contains its own.
+ * The caller frees `*out` with snapshot_receive_free.
+ *
+ * Fails with SNAPSHOT_EINVAL if the offer exceeds a limit, or with SNAPSHOT_EFULL if the disk
+ * cannot hold the whole file. */
 int snapshot_receive_begin(struct snapshot_dir *dir, const struct snapshot_meta *offer,
                            struct snapshot_receive **out, struct errmsg *err);
-/* Where the next chunk has to begin. */
+/* Returns the file offset at which the next chunk must start. */
 uint64_t snapshot_receive_offset(const struct snapshot_receive *receive);
+/* Returns whether all bytes of the offered snapshot have been received. */
 bool snapshot_receive_complete(const struct snapshot_receive *receive);
-/* Untrusted. What is there already is passed over; SNAPSHOT_EINVAL: a gap before the chunk, bytes
- * beyond the end, or too large a chunk; nothing has changed. Writes to the page cache. */
+/* Writes an untrusted chunk at `offset`, without syncing. Bytes that were already received are
+ * skipped. Fails with SNAPSHOT_EINVAL, and changes nothing, if the chunk would leave a gap, extends
+ * past the end of the file or is too large. A failed write returns SNAPSHOT_EFULL or
+ * SNAPSHOT_EIO. */
 int snapshot_receive_chunk(struct snapshot_receive *receive, uint64_t offset, struct slice bytes,
                            struct errmsg *err);
-/* Worker. Checks every byte against the file's own checksums and the offer, makes it durable under
- * its name, fills `*meta`. SNAPSHOT_ECORRUPT: it was not what was offered; what was received is
- * removed, and it has to begin anew. Free afterwards in any case. */
+/* Verifies the received file against its own checksums and the offer, makes it durable under its
+ * final name and fills `*meta`. If verification fails with SNAPSHOT_ECORRUPT, the file is removed
+ * and the transfer must start over. The caller must still call snapshot_receive_free, whatever the
+ * result. Worker thread only. */
 int snapshot_receive_finish(struct snapshot_receive *receive, struct snapshot_meta *meta,
                             struct errmsg *err);
-/* Keeps what was received, for another try. Accepts NULL. */
+/* Frees `receive`. A partial file stays on disk so that a later transfer can resume. Accepts
+ * NULL. */
 void snapshot_receive_free(struct snapshot_receive *receive);
-/* Removes all that was received and not finished: the server has caught up otherwise. */
+/* Removes all partially received snapshots. Call it when the server has caught up by other means.
+ * Stops at the first I/O error. */
 int snapshot_receive_forget(struct snapshot_dir *dir, struct errmsg *err);
 
 #endif

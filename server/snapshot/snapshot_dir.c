@@ -1,4 +1,4 @@
-/* The folder: names, listing, and what may be removed. */
+/* Manages the snapshot directory: file names, listing and pruning. */
 
 #include <errno.h>
 #include <fcntl.h>
@@ -23,9 +23,10 @@ int snapshot_error_errno(struct errmsg *err, int error, const struct snapshot_di
                       what, strerror(-error));
 }
 
-/* --- life --- */
+/* --- Opening and closing --- */
 
-/* A new folder's own name is durable before anything in it counts. */
+/* Creates the directory if it is missing. The parent is then synced, because files in the new
+ * directory are durable only if the directory itself is. */
 static int snapshot_dir_make(struct snapshot_dir *dir, struct errmsg *err)
 {
     char *parent;
@@ -44,7 +45,7 @@ static int snapshot_dir_make(struct snapshot_dir *dir, struct errmsg *err)
     const int error = fd < 0 ? -errno : dir->ops->dir_sync(dir->ops->host, fd);
     free(parent);
     if (fd >= 0) {
-        (void)close(fd); /* Only synced through. */
+        (void)close(fd); /* The descriptor was only used for the sync. */
     }
     return error == 0 ? SNAPSHOT_OK
                       : snapshot_error_errno(err, error, dir, "..", "cannot sync the folder");
@@ -77,8 +78,8 @@ static int snapshot_dir_new(const char *path, const struct snapshot_ops *ops, bo
         }
     }
     if (rc == SNAPSHOT_OK && make) {
-        /* A process that ended between a rename and the sync of the folder left a name that may
-         * not be on disk: what is found from here on is. */
+        /* A previous process may have exited between renaming a snapshot and syncing the directory.
+         * Sync now, so that every file found from here on is durable. */
         const int error = dir->ops->dir_sync(dir->ops->host, dir->fd);
         if (error != 0) {
             rc = snapshot_error_errno(err, error, dir, ".", "sync the folder");
@@ -120,7 +121,7 @@ void snapshot_dir_close(struct snapshot_dir *dir)
     free(dir);
 }
 
-/* --- names --- */
+/* --- File names --- */
 
 void snapshot_name(const struct snapshot_meta *meta, enum snapshot_name_kind kind,
                    char out[SNAPSHOT_NAME_BYTES_MAX])
@@ -136,7 +137,8 @@ void snapshot_name(const struct snapshot_meta *meta, enum snapshot_name_kind kin
                    meta->index, kind == SNAPSHOT_NAME_NEW ? ".new" : "");
 }
 
-/* Reads digits of the base up to something else; false when there is none or it overflows. */
+/* Parses a number in the given base and advances `*at` past it. Returns false if there is no digit
+ * or the number overflows. */
 static bool snapshot_name_number(const char **at, unsigned base, uint64_t *out)
 {
     const char *const digits = "0123456789abcdef";
@@ -181,7 +183,7 @@ enum snapshot_name_kind snapshot_name_parse(const char *name, struct snapshot_me
     if (kind == SNAPSHOT_NAME_OTHER) {
         return kind;
     }
-    snapshot_name(&found, kind, again); /* No leading zeros, no other spelling. */
+    snapshot_name(&found, kind, again); /* Accept only the canonical spelling. */
     if (strcmp(name, again) != 0) {
         return SNAPSHOT_NAME_OTHER;
     }
@@ -189,7 +191,7 @@ enum snapshot_name_kind snapshot_name_parse(const char *name, struct snapshot_me
     return kind;
 }
 
-/* --- the files --- */
+/* --- File operations --- */
 
 struct snapshot_visit {
     int (*visit)(void *host, const char *name, struct errmsg *err);
@@ -238,7 +240,7 @@ int snapshot_dir_publish(struct snapshot_dir *dir, const char *from, const char 
     return error == 0 ? SNAPSHOT_OK : snapshot_error_errno(err, error, dir, to, "sync the folder");
 }
 
-/* --- listing --- */
+/* --- Listing --- */
 
 static bool snapshot_is_newer(const struct snapshot_meta *a, const struct snapshot_meta *b)
 {
@@ -264,7 +266,7 @@ static int snapshot_list_visit(void *host, const char *name, struct errmsg *err)
     }
     const int rc = snapshot_reader_open(&reader, listing->dir, name, NULL, &reason);
     if (rc == SNAPSHOT_ENOTFOUND) {
-        return SNAPSHOT_OK; /* Pruned this moment. */
+        return SNAPSHOT_OK; /* The file has just been pruned. */
     }
     if (rc == SNAPSHOT_ENOMEM) {
         return errmsg_set(err, rc, "%s", reason.text);
@@ -280,7 +282,7 @@ static int snapshot_list_visit(void *host, const char *name, struct errmsg *err)
         at--;
     }
     if (at == listing->out_max) {
-        return SNAPSHOT_OK; /* Older than all that there is room for. */
+        return SNAPSHOT_OK; /* The list is full of newer snapshots. */
     }
     if (listing->count < listing->out_max) {
         listing->count++;
@@ -315,7 +317,7 @@ int snapshot_latest(struct snapshot_dir *dir, struct snapshot_meta *out, struct 
                       : errmsg_set(err, SNAPSHOT_ENOTFOUND, "%s: no snapshot", dir->path);
 }
 
-/* --- pruning --- */
+/* --- Pruning --- */
 
 static int snapshot_prune_visit(void *host, const char *name, struct errmsg *err)
 {

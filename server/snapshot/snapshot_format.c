@@ -1,4 +1,5 @@
-/* The bytes of a snapshot: docs/internals/snapshot-format.md. Numbers are little-endian. */
+/* Encodes the snapshot file format (docs/internals/snapshot-format.md) and provides the default
+ * system calls. All numbers in the file are little-endian. */
 
 #include <dirent.h>
 #include <errno.h>
@@ -156,7 +157,7 @@ int snapshot_trailer_decode(const struct crc32c *crc32c, struct slice bytes, uin
     return SNAPSHOT_OK;
 }
 
-/* --- system calls --- */
+/* --- System calls --- */
 
 static int snapshot_ops_dir_make(void *host, const char *path)
 {
@@ -182,7 +183,7 @@ static int snapshot_ops_dir_list(void *host, int dir_fd,
     if (handle == NULL) {
         rc = -errno;
         if (fd >= 0) {
-            (void)close(fd); /* Only read from. */
+            (void)close(fd); /* The directory was only read. */
         }
         return rc;
     }
@@ -195,14 +196,14 @@ static int snapshot_ops_dir_list(void *host, int dir_fd,
         }
         rc = on_name(context, entry->d_name);
     }
-    (void)closedir(handle); /* Only read from. */
+    (void)closedir(handle); /* The directory was only read. */
     return rc;
 }
 
 static int snapshot_ops_open(void *host, int dir_fd, const char *name, enum snapshot_open_mode mode)
 {
     static const int flags[] = {
-        /* Not to be held up by a pipe that someone put there. */
+        /* O_NONBLOCK prevents a hang if the name turns out to be a FIFO. */
         [SNAPSHOT_OPEN_READ] = O_RDONLY | O_NONBLOCK,
         [SNAPSHOT_OPEN_NEW] = O_RDWR | O_CREAT | O_TRUNC,
         [SNAPSHOT_OPEN_RESUME] = O_RDWR | O_CREAT,
@@ -231,7 +232,8 @@ static ssize_t snapshot_ops_pread(void *host, int fd, void *out, size_t size, ui
     return got < 0 ? -errno : got;
 }
 
-/* Where a file system cannot do it, a full disk shows later. */
+/* Preallocates disk space. If the file system does not support that, a full disk is detected later,
+ * by a write. */
 static int snapshot_ops_reserve(void *host, int fd, uint64_t bytes)
 {
     (void)host;
@@ -244,7 +246,7 @@ static int snapshot_ops_reserve(void *host, int fd, uint64_t bytes)
 static void snapshot_ops_close(void *host, int fd)
 {
     (void)host;
-    (void)close(fd); /* What counts was synced, the rest only read. */
+    (void)close(fd); /* Data that must be durable has already been synced. */
 }
 
 static ssize_t snapshot_ops_pwrite(void *host, int fd, const void *data, size_t size,
@@ -258,7 +260,7 @@ static ssize_t snapshot_ops_pwrite(void *host, int fd, const void *data, size_t 
 static int snapshot_ops_fsync(void *host, int fd)
 {
     (void)host;
-    return fsync(fd) != 0 ? -errno : 0; /* Not repeated: after a failed one nothing is known. */
+    return fsync(fd) != 0 ? -errno : 0; /* Never retry: a failed fsync may have dropped the data. */
 }
 
 static int snapshot_ops_rename(void *host, int dir_fd, const char *from, const char *to)

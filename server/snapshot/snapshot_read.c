@@ -1,5 +1,5 @@
-/* Reading a snapshot back: the one place where its bytes are believed or not. Whatever a disk or
- * another server makes of a file, it ends in an error that names the place. */
+/* Reads, verifies and loads snapshot files. All validation of their content happens here. Damage
+ * from a disk or another server results in an error that names the file and the offset. */
 
 #include <errno.h>
 #include <inttypes.h>
@@ -7,7 +7,8 @@
 
 #include "server/snapshot/snapshot_internal.h"
 
-enum { SNAPSHOT_LOAD_MARGIN_FRACTION = 8 }; /* so much of the file's size is needed besides */
+/* Loading needs the file size plus 1/8 of it as free space. */
+enum { SNAPSHOT_LOAD_MARGIN_FRACTION = 8 };
 
 static int snapshot_reader_corrupt(const struct snapshot_reader *reader, uint64_t offset,
                                    const char *what)
@@ -16,7 +17,7 @@ static int snapshot_reader_corrupt(const struct snapshot_reader *reader, uint64_
                       reader->dir->path, reader->name, offset, what);
 }
 
-/* Reads exactly `size` bytes; the file is known to be that long. */
+/* Reads exactly `size` bytes. The caller has checked that the file is long enough. */
 static int snapshot_reader_bytes(const struct snapshot_reader *reader, uint64_t offset, char *out,
                                  size_t size)
 {
@@ -41,7 +42,7 @@ static int snapshot_reader_bytes(const struct snapshot_reader *reader, uint64_t 
     return SNAPSHOT_OK;
 }
 
-/* --- header and trailer --- */
+/* --- Header and trailer --- */
 
 void snapshot_reader_rewind(struct snapshot_reader *reader)
 {
@@ -52,7 +53,8 @@ void snapshot_reader_rewind(struct snapshot_reader *reader)
     reader->table = NULL;
 }
 
-/* The head, without the configuration; `*configuration_size` is what follows. */
+/* Parses the fixed header fields. `*configuration_size` receives the size of the Raft configuration
+ * that follows them. */
 static int snapshot_reader_head(struct snapshot_reader *reader, uint64_t file_bytes,
                                 const char bytes[SNAPSHOT_HEAD_BYTES], size_t *configuration_size)
 {
@@ -64,7 +66,8 @@ static int snapshot_reader_head(struct snapshot_reader *reader, uint64_t file_by
     if (!slice_equal(magic, SLICE_LITERAL("PCSNAPSH"))) {
         return snapshot_reader_corrupt(reader, 0, "not a snapshot");
     }
-    /* Before the checksum: a newer version may have put it elsewhere. */
+    /* Check the version before the checksum, because a newer format may store the checksum
+     * elsewhere. */
     if (version > SNAPSHOT_FORMAT_VERSION) {
         return errmsg_set(reader->err, SNAPSHOT_EFORMAT,
                           "%s/%s: written in format %u, newer than version %d; start the newer "
@@ -141,7 +144,7 @@ static int snapshot_reader_trailer(struct snapshot_reader *reader, uint64_t file
     return SNAPSHOT_OK;
 }
 
-/* --- life --- */
+/* --- Opening and closing --- */
 
 int snapshot_reader_open(struct snapshot_reader *reader, struct snapshot_dir *dir, const char *name,
                          struct snapshot_task *task, struct errmsg *err)
@@ -186,9 +189,10 @@ void snapshot_reader_close(struct snapshot_reader *reader)
     buffer_deinit(&reader->key);
 }
 
-/* --- blocks and records --- */
+/* --- Blocks and records --- */
 
-/* All blocks were read: does the end agree with what was found? */
+/* After the last block, checks that the trailer's record count and checksum match the data that was
+ * read. */
 static int snapshot_reader_end(struct snapshot_reader *reader)
 {
     char bytes[SNAPSHOT_TRAILER_BYTES];
@@ -212,7 +216,7 @@ static int snapshot_reader_end(struct snapshot_reader *reader)
     return SNAPSHOT_ENOTFOUND;
 }
 
-/* Loads and checks the next block. SNAPSHOT_ENOTFOUND: there is none, and all is well. */
+/* Reads and verifies the next block. Returns SNAPSHOT_ENOTFOUND at the end of a valid file. */
 static int snapshot_reader_block(struct snapshot_reader *reader)
 {
     const uint64_t end = reader->meta.bytes - SNAPSHOT_TRAILER_BYTES;
@@ -308,7 +312,7 @@ int snapshot_reader_next(struct snapshot_reader *reader, const struct snapshot_t
     return SNAPSHOT_OK;
 }
 
-/* --- whole files --- */
+/* --- Whole files --- */
 
 static int snapshot_reader_drain(struct snapshot_reader *reader)
 {
@@ -323,7 +327,8 @@ static int snapshot_reader_drain(struct snapshot_reader *reader)
     return rc == SNAPSHOT_ENOTFOUND ? SNAPSHOT_OK : rc;
 }
 
-/* Opens the snapshot that `meta` names: that very one. */
+/* Opens the snapshot that `meta` identifies, and checks that its index, term, size and checksum
+ * match. */
 static int snapshot_reader_open_meta(struct snapshot_reader *reader, struct snapshot_dir *dir,
                                      const struct snapshot_meta *meta, struct snapshot_task *task,
                                      struct errmsg *err)
@@ -368,9 +373,9 @@ static int snapshot_load_error(const struct snapshot_reader *reader, int store_r
                       reader->name, store_strerror(store_rc));
 }
 
-/* A try that cannot succeed would take all space there is, and leave it in the store's file: what
- * else is on the disk, the log above all, would find none. The store needs no less than the file
- * has, and more by what does not fill its pages. */
+/* Rejects a load that cannot fit on the disk. Such an attempt would grow the store's file until the
+ * disk is full, and the file never shrinks, so the Raft log would have no space left. The store
+ * needs at least the snapshot's size, plus a margin for partly filled pages. */
 static int snapshot_load_check_room(const struct snapshot_reader *reader, struct store *store)
 {
     const uint64_t needed_bytes =
@@ -406,7 +411,7 @@ static int snapshot_load_records(struct snapshot_reader *reader, struct store *s
     }
     while (store_rc == STORE_OK &&
            (rc = snapshot_reader_next(reader, &table, &key, &value)) == SNAPSHOT_OK) {
-        assert(table != NULL); /* Every record is in one. */
+        assert(table != NULL); /* Every record belongs to a table. */
         store_rc = store_load_put(&load, table->table, key, value);
     }
     if (store_rc == STORE_OK && rc == SNAPSHOT_ENOTFOUND) {
@@ -426,8 +431,8 @@ int snapshot_load(struct snapshot_dir *dir, const struct snapshot_meta *meta, st
     if (rc != SNAPSHOT_OK) {
         return rc;
     }
-    /* Twice through the file, so that a damaged one costs reading, not writing. The second time
-     * everything is checked again: the transaction is only committed behind a sound end. */
+    /* Read the file twice, so that damage is found before anything is written. The second pass
+     * verifies everything again and commits the transaction only after a valid trailer. */
     rc = snapshot_reader_drain(&reader);
     if (rc == SNAPSHOT_OK) {
         rc = snapshot_load_check_room(&reader, store);

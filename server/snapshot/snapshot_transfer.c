@@ -1,4 +1,5 @@
-/* Snapshots on their way between servers: reading pieces, and putting pieces together again. */
+/* Transfers snapshots between servers. The sender reads a file in chunks, and the receiver
+ * reassembles them. */
 
 #include <errno.h>
 #include <inttypes.h>
@@ -7,7 +8,7 @@
 
 #include "server/snapshot/snapshot_internal.h"
 
-/* --- sending --- */
+/* --- Sending --- */
 
 int snapshot_file_open(struct snapshot_dir *dir, const struct snapshot_meta *meta,
                        struct snapshot_file *out, struct errmsg *err)
@@ -26,7 +27,7 @@ int snapshot_file_open(struct snapshot_dir *dir, const struct snapshot_meta *met
                           name);
     }
     *out = (struct snapshot_file){.dir = dir, .fd = reader.fd, .bytes = reader.meta.bytes};
-    reader.fd = -1; /* Taken over. */
+    reader.fd = -1; /* `out` now owns the descriptor. */
     snapshot_reader_close(&reader);
     return SNAPSHOT_OK;
 }
@@ -72,7 +73,7 @@ void snapshot_file_close(struct snapshot_file *file)
     }
 }
 
-/* --- receiving --- */
+/* --- Receiving --- */
 
 struct snapshot_receive {
     struct snapshot_dir *dir;
@@ -84,7 +85,7 @@ struct snapshot_receive {
 
 struct snapshot_forget {
     struct snapshot_dir *dir;
-    const char *except; /* NULL: none */
+    const char *except; /* the name of a file to keep, or NULL */
 };
 
 static int snapshot_forget_visit(void *host, const char *name, struct errmsg *err)
@@ -106,7 +107,8 @@ int snapshot_receive_forget(struct snapshot_dir *dir, struct errmsg *err)
     return snapshot_dir_visit(dir, snapshot_forget_visit, &forget, err);
 }
 
-/* Opens the file of before, or a new one, and takes the room for all of it. */
+/* Opens the partial file of an earlier attempt, or creates one, and preallocates space for the
+ * whole snapshot. */
 static int snapshot_receive_open(struct snapshot_receive *receive, struct errmsg *err)
 {
     const struct snapshot_dir *dir = receive->dir;
@@ -129,7 +131,7 @@ static int snapshot_receive_open(struct snapshot_receive *receive, struct errmsg
             return snapshot_error_errno(err, receive->fd, dir, receive->name, "truncate");
         }
     }
-    /* The size stays, because it tells how much was received. */
+    /* Preallocation must not change the file size, which records how much has been received. */
     error = ops->reserve(ops->host, receive->fd, receive->offer.bytes);
     return error == 0 ? SNAPSHOT_OK
                       : snapshot_error_errno(err, error, dir, receive->name, "reserve room");
@@ -162,7 +164,7 @@ int snapshot_receive_begin(struct snapshot_dir *dir, const struct snapshot_meta 
     }
     if (rc != SNAPSHOT_OK) {
         if (receive->fd >= 0 && receive->offset == 0) {
-            (void)snapshot_dir_remove(dir, receive->name, &ignored); /* It holds nothing. */
+            (void)snapshot_dir_remove(dir, receive->name, &ignored); /* The file is empty. */
         }
         snapshot_receive_free(receive);
         return rc;
@@ -177,7 +179,7 @@ void snapshot_receive_free(struct snapshot_receive *receive)
         return;
     }
     if (receive->fd >= 0) {
-        /* What counts was synced; the rest is checked again. */
+        /* A finished file has been synced, and a partial file is verified when it is finished. */
         receive->dir->ops->close(receive->dir->ops->host, receive->fd);
     }
     free(receive);
@@ -205,7 +207,7 @@ int snapshot_receive_chunk(struct snapshot_receive *receive, uint64_t offset, st
                           offset, bytes.size, receive->offset, receive->offer.bytes);
     }
     if (bytes.size <= receive->offset - offset) {
-        return SNAPSHOT_OK; /* All of it was there: a repetition. */
+        return SNAPSHOT_OK; /* The whole chunk was received before. */
     }
     const size_t known = (size_t)(receive->offset - offset);
     const int error = snapshot_write_all(receive->dir->ops, receive->fd, bytes.data + known,
@@ -217,7 +219,7 @@ int snapshot_receive_chunk(struct snapshot_receive *receive, uint64_t offset, st
     return SNAPSHOT_OK;
 }
 
-/* Reads all of it back and compares with the offer. */
+/* Verifies the whole received file and compares it with the offer. */
 static int snapshot_receive_check(struct snapshot_receive *receive, struct snapshot_meta *meta,
                                   struct errmsg *err)
 {
@@ -260,16 +262,17 @@ int snapshot_receive_finish(struct snapshot_receive *receive, struct snapshot_me
                           "%s/%s: only %" PRIu64 " of %" PRIu64 " bytes were received", dir->path,
                           receive->name, receive->offset, receive->offer.bytes);
     }
-    /* Before it is read: what is checked should be what is on disk. */
+    /* Sync before verifying, so that the verified data is the data on disk. */
     const int error = dir->ops->fsync(dir->ops->host, receive->fd);
     if (error != 0) {
-        /* Nobody knows what of it is on disk: begin anew. */
+        /* After a failed sync the file's content on disk is unknown, so start over. */
         (void)snapshot_dir_remove(dir, receive->name, &ignored);
         return snapshot_error_errno(err, error, dir, receive->name, "sync");
     }
     int rc = snapshot_receive_check(receive, &found, err);
     if (rc == SNAPSHOT_ECORRUPT || rc == SNAPSHOT_EFORMAT) {
-        (void)snapshot_dir_remove(dir, receive->name, &ignored); /* Else the next offer does. */
+        /* If this fails, a later offer removes the file. */
+        (void)snapshot_dir_remove(dir, receive->name, &ignored);
     }
     if (rc == SNAPSHOT_OK) {
         snapshot_name(&found, SNAPSHOT_NAME_WHOLE, final_name);

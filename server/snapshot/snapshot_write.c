@@ -1,4 +1,4 @@
-/* Writing: one pass over the store's tables from one read transaction. */
+/* Writes a snapshot in one pass over the store's tables, within a single read transaction. */
 
 #include <errno.h>
 #include <inttypes.h>
@@ -10,10 +10,11 @@
 #include "server/snapshot/snapshot_internal.h"
 
 enum {
-    /* Written back as it goes, so that the last sync is short and no other file's sync waits long
-     * behind it. */
+    /* The writer syncs after this many bytes. That keeps the final sync short and avoids delaying
+     * the syncs of other files. */
     SNAPSHOT_SYNC_BYTES = 4 * 1024 * 1024,
-    SNAPSHOT_NAP_MS_MAX = 50, /* while throttled: how soon a cancellation is seen */
+    /* longest sleep of a throttled writer between checks for cancellation */
+    SNAPSHOT_NAP_MS_MAX = 50,
 };
 
 struct snapshot_writer {
@@ -22,10 +23,10 @@ struct snapshot_writer {
     struct snapshot_meta meta;
     struct snapshot_task *task;
     struct errmsg *err;
-    char name[SNAPSHOT_NAME_BYTES_MAX]; /* while it is written */
+    char name[SNAPSHOT_NAME_BYTES_MAX]; /* the temporary file name */
     int fd;
     uint64_t offset;
-    uint64_t synced; /* up to this offset */
+    uint64_t synced; /* The file is synced up to this offset. */
     uint64_t records;
     uint32_t crc;
     uint64_t start_ms;
@@ -37,7 +38,7 @@ static uint64_t snapshot_now_ms(void)
 {
     struct timespec now;
 
-    (void)clock_gettime(CLOCK_MONOTONIC, &now); /* Cannot fail with this clock. */
+    (void)clock_gettime(CLOCK_MONOTONIC, &now); /* This cannot fail for this clock. */
     return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
 }
 
@@ -66,7 +67,8 @@ int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
         snapshot_writer_free(writer);
         return errmsg_set(err, SNAPSHOT_EINVAL, "nothing was applied yet");
     }
-    /* A newer one would give a server of this snapshot members that it must not know yet. */
+    /* A newer configuration would tell a server that loads this snapshot about membership changes
+     * that come later in the log. */
     assert(configuration->index <= writer->meta.index);
     *out = writer;
     return SNAPSHOT_OK;
@@ -85,9 +87,10 @@ void snapshot_writer_free(struct snapshot_writer *writer)
     free(writer);
 }
 
-/* --- pieces --- */
+/* --- Blocks and tables --- */
 
-/* Waits while the writer is ahead of its rate. */
+/* Reports progress, checks for cancellation, and sleeps as needed to respect the task's rate
+ * limit. */
 static int snapshot_writer_throttle(struct snapshot_writer *writer)
 {
     struct snapshot_task *task = writer->task;
@@ -114,7 +117,7 @@ static int snapshot_writer_throttle(struct snapshot_writer *writer)
         const struct timespec nap = {
             .tv_nsec =
                 1000000 * (long)(left_ms < SNAPSHOT_NAP_MS_MAX ? left_ms : SNAPSHOT_NAP_MS_MAX)};
-        (void)nanosleep(&nap, NULL); /* Woken early, it looks again. */
+        (void)nanosleep(&nap, NULL); /* The loop handles an early wakeup. */
     }
 }
 
@@ -219,7 +222,7 @@ static int snapshot_writer_content(struct snapshot_writer *writer)
     return rc;
 }
 
-/* --- the whole --- */
+/* --- The whole file --- */
 
 int snapshot_writer_run(struct snapshot_writer *writer, struct snapshot_task *task,
                         struct snapshot_meta *meta, struct errmsg *err)
@@ -251,12 +254,14 @@ int snapshot_writer_run(struct snapshot_writer *writer, struct snapshot_task *ta
         rc = snapshot_dir_publish(dir, writer->name, final_name, err);
     }
     if (rc != SNAPSHOT_OK) {
-        (void)snapshot_dir_remove(dir, writer->name, &ignored); /* Else the next one does. */
+        /* If this fails, the next prune removes the file. */
+        (void)snapshot_dir_remove(dir, writer->name, &ignored);
         return rc;
     }
     *meta = writer->meta;
     rc = snapshot_prune(dir, SNAPSHOT_KEPT, &ignored);
-    if (rc != SNAPSHOT_OK) { /* Old ones cost space, nothing else. */
+    /* Old snapshots only waste space, so the new snapshot still counts as written. */
+    if (rc != SNAPSHOT_OK) {
         log_write(LOG_WARN, "agent.server.snapshot", "cannot remove old snapshots: %s",
                   ignored.text);
     }

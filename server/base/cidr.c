@@ -1,3 +1,5 @@
+/* Parses networks in CIDR notation and matches addresses against them. */
+
 #include "server/base/cidr.h"
 
 #include <arpa/inet.h>

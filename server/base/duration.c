@@ -1,3 +1,5 @@
+/* Parses and formats durations in Go's syntax. */
+
 #include "server/base/duration.h"
 
 #include <assert.h>
@@ -5,6 +7,7 @@
 #include <stdio.h>
 #include <string.h>
 
+/* The buffer size for input that is quoted in an error message. */
 enum { DURATION_QUOTE_BYTES_MAX = 200 };
 
 static const struct duration_unit {
@@ -14,15 +17,15 @@ static const struct duration_unit {
     {{"ns", 2}, 1},
     {{"us", 2}, 1000},
     {{"\xc2\xb5s", 3}, 1000}, /* U+00B5, the micro sign */
-    {{"\xce\xbcs", 3}, 1000}, /* U+03BC, the Greek letter */
+    {{"\xce\xbcs", 3}, 1000}, /* U+03BC, the Greek letter mu */
     {{"ms", 2}, 1000000},
     {{"s", 1}, 1000000000},
     {{"m", 1}, 60 * INT64_C(1000000000)},
     {{"h", 1}, 3600 * INT64_C(1000000000)},
 };
 
-/* The text in quotes, as Go's time package quotes it: bytes outside printable ASCII as \xNN. Cut
- * where it does not fit; errors stay one line. */
+/* Quotes `text` as Go's time package does. Control and non-ASCII bytes become \xNN, which keeps an
+ * error message on one line. Text that does not fit is truncated. */
 static const char *duration_quote(struct slice text, char out[DURATION_QUOTE_BYTES_MAX])
 {
     static const char hex[] = "0123456789abcdef";
@@ -63,7 +66,7 @@ static bool duration_is_digit(char c)
     return c >= '0' && c <= '9';
 }
 
-/* Consumes [0-9]*. False when the number does not fit. */
+/* Consumes zero or more digits. Returns false if the number overflows. */
 static bool duration_integer(struct slice *rest, int64_t *out)
 {
     int64_t value = 0;
@@ -82,8 +85,8 @@ static bool duration_integer(struct slice *rest, int64_t *out)
     return true;
 }
 
-/* Consumes the digits behind a decimal point: value / scale. Digits too fine to matter are skipped.
- */
+/* Consumes the digits after a decimal point. The fraction is `*value / *scale`. Digits that would
+ * overflow `*value` are ignored. */
 static void duration_fraction(struct slice *rest, int64_t *value, double *scale)
 {
     bool full = false;
@@ -103,7 +106,7 @@ static void duration_fraction(struct slice *rest, int64_t *value, double *scale)
     }
 }
 
-/* Consumes a unit: everything up to the next digit or point. */
+/* Consumes a unit name, which extends to the next digit or decimal point. */
 static bool duration_unit(struct slice text, struct slice *rest, int64_t *ns, struct errmsg *err)
 {
     struct slice name = {rest->data, 0};
@@ -162,7 +165,8 @@ static bool duration_part(struct slice text, struct slice *rest, int64_t *ns, st
         return duration_invalid(text, err);
     }
     *ns = whole * unit_ns;
-    /* In floating point as Go does it, so that "0.3333333333333333333h" gives Go's nanoseconds. */
+    /* Use floating point as Go does, so that "0.3333333333333333333h" gives the same result as in
+     * Go. */
     const int64_t fraction_ns = (int64_t)((double)fraction * ((double)unit_ns / scale));
     if (*ns > INT64_MAX - fraction_ns) {
         return duration_invalid(text, err);
@@ -185,7 +189,7 @@ bool duration_parse(struct slice text, int64_t *ns, struct errmsg *err)
     if (rest.size == 0) {
         return duration_invalid(text, err);
     }
-    if (rest.size == 1 && rest.data[0] == '0') { /* The only number that needs no unit. */
+    if (rest.size == 1 && rest.data[0] == '0') { /* Zero is the only number that needs no unit. */
         *ns = 0;
         return true;
     }
@@ -205,7 +209,7 @@ bool duration_parse(struct slice text, int64_t *ns, struct errmsg *err)
     return true;
 }
 
-/* `value` units and a fraction of `digits` decimal places, without trailing zeros. */
+/* Formats `value` / 10^`digits` as a decimal without trailing zeros, followed by `unit`. */
 static void duration_format_fraction(char *out, size_t out_bytes, uint64_t value, unsigned digits,
                                      const char *unit)
 {

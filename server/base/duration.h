@@ -1,9 +1,9 @@
 #ifndef SERVER_BASE_DURATION_H
 #define SERVER_BASE_DURATION_H
 
-/* Durations as Go writes them: time.ParseDuration and Duration.String, the syntax of every time in
- * Consul's configuration and HTTP API. Rules and error texts are those of Go 1.15, which built the
- * Consul that we answer like. */
+/* Durations in the syntax of Go's time.ParseDuration and Duration.String, which Consul uses
+ * throughout its configuration and HTTP API. The rules and error messages follow Go 1.15, the
+ * version that built the Consul release that Proconsul emulates. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -12,15 +12,17 @@
 #include "kv/errmsg.h"
 #include "kv/slice.h"
 
-/* Go's duration text ("1.5s", "300ms", "1h2m", "-5s"): nanoseconds. False, with Go's error text
- * ("time: missing unit in duration \"15\"") in `err`, on anything else. */
+/* Parses a duration such as "1.5s", "300ms", "1h2m" or "-5s" into nanoseconds. On invalid input,
+ * returns false and writes Go's error message to `err`. */
 bool duration_parse(struct slice text, int64_t *ns, struct errmsg *err);
-/* As Go prints a duration: "1m0s", "15s", "1.5s", "0s". */
+/* Formats `ns` nanoseconds as Go does, for example "1m0s", "1.5s" or "0s". The result is
+ * NUL-terminated and is truncated to fit `out_bytes`. */
 void duration_format(int64_t ns, char *out, size_t out_bytes);
 
-/* The time from `then_ms` to `now_ms`, 0 if `then_ms` is later. The loop's clock moves on amid a
- * turn, so what a callback begins can be younger than the `now_ms` that its caller holds: a plain
- * difference would wrap, and time it out at once. */
+/* Returns the milliseconds from `then_ms` to `now_ms`, or 0 if `then_ms` is later. The event loop's
+ * clock can advance within an iteration, so a callback may record a start time that is later than
+ * its caller's `now_ms`. A plain subtraction would then wrap around and cause an immediate
+ * timeout. */
 static inline uint64_t duration_since_ms(uint64_t then_ms, uint64_t now_ms)
 {
     return now_ms > then_ms ? now_ms - then_ms : 0;

@@ -1,3 +1,5 @@
+/* Writes JSON exactly as Go does, and provides helpers for reading JSON. */
+
 #include "server/base/json.h"
 
 #include <assert.h>
@@ -95,7 +97,7 @@ void json_put_base64(struct buffer *out, struct slice bytes)
     char *to = buffer_reserve(out, size);
 
     if (to == NULL) {
-        return; /* out->failed says so. */
+        return; /* buffer_reserve has set out->failed. */
     }
     *to++ = '"';
     for (; at + 3 <= bytes.size; at += 3) {
@@ -146,7 +148,8 @@ void json_put_i64(struct buffer *out, int64_t value)
     }
 }
 
-/* Go's strconv.FormatFloat(value, 'f' or 'e', -1, 64), as encoding/json chooses. */
+/* This matches Go's strconv.FormatFloat(value, format, -1, 64), with the format 'f' or 'e' chosen
+ * as in encoding/json. */
 void json_put_double(struct buffer *out, double value)
 {
     char text[32];
@@ -155,12 +158,12 @@ void json_put_double(struct buffer *out, double value)
     int precision = 0;
 
     assert(isfinite(value));
-    do { /* 17 digits always read back. */
+    do { /* Find the shortest precision that round-trips. 17 digits are always enough. */
         (void)snprintf(text, sizeof(text), "%.*e", precision, value);
     } while (strtod(text, NULL) != value && ++precision < 17);
     const char *e = strchr(text, 'e');
 
-    assert(e != NULL); /* %e writes one. */
+    assert(e != NULL); /* %e always writes an exponent. */
     const int exponent = (int)strtol(e + 1, NULL, 10);
 
     for (const char *at = text; at < e; at++) {
@@ -177,7 +180,8 @@ void json_put_double(struct buffer *out, double value)
             buffer_append_char(out, '.');
             buffer_append(out, digits + 1, count - 1);
         }
-        buffer_printf(out, "e%c%d", exponent < 0 ? '-' : '+', abs(exponent)); /* 1e-7, 1e+21 */
+        /* e.g. 1e-7 or 1e+21 */
+        buffer_printf(out, "e%c%d", exponent < 0 ? '-' : '+', abs(exponent));
         return;
     }
     if (exponent < 0) {
@@ -236,7 +240,7 @@ void json_put_map(struct buffer *out, struct strings pairs)
     buffer_append_char(out, '}');
 }
 
-/* Whether `out` ends in a value, so that the next one needs a comma. */
+/* Returns whether `out` ends with a value, in which case the next value needs a comma. */
 static bool json_ends_in_value(const struct buffer *out)
 {
     const char last = out->size == 0 ? '[' : out->data[out->size - 1];
@@ -306,10 +310,10 @@ static int base64_digit(char c)
 
 bool json_base64_decode(struct buffer *out, struct slice text, struct errmsg *err)
 {
-    unsigned digits = 0; /* of the current group */
+    unsigned digits = 0; /* number of digits in the current group */
     unsigned padding = 0;
     uint32_t group = 0;
-    bool over = false; /* a padded group is the last one */
+    bool over = false; /* set after a padded group, which must be the last */
 
     for (size_t at = 0; at < text.size; at++) {
         const char c = text.data[at];
@@ -341,7 +345,7 @@ bool json_base64_decode(struct buffer *out, struct slice text, struct errmsg *er
     return true;
 }
 
-/* Index after the string that starts at `at`. */
+/* Returns the index just past the string literal that starts at `at`. */
 static size_t json_string_end(struct slice json, size_t at)
 {
     for (at++; at < json.size && json.data[at] != '"'; at++) {
@@ -396,7 +400,7 @@ void json_indent_by(struct buffer *out, struct slice json, size_t blanks)
     buffer_append_char(out, '\n');
 }
 
-/* The four digits of a \u escape that begins at `at`; false when it is none. */
+/* Parses the \uXXXX escape at `at` into `*unit`. Returns false if there is no such escape. */
 static bool json_escape_unit(struct slice json, size_t at, unsigned *unit)
 {
     *unit = 0;
@@ -414,13 +418,13 @@ static bool json_escape_unit(struct slice json, size_t at, unsigned *unit)
     return true;
 }
 
-/* Bytes of the escape at `at`; `bad` when it is half a surrogate pair. */
+/* Returns the length of the escape at `at`. Sets `*bad` if the escape is an unpaired surrogate. */
 static size_t json_escape_size(struct slice json, size_t at, bool *bad)
 {
     unsigned unit, second;
 
     if (!json_escape_unit(json, at, &unit)) {
-        return json.size - at < 2 ? 1 : 2; /* Another one, or none: the parser tells. */
+        return json.size - at < 2 ? 1 : 2; /* Leave other escapes for the parser to validate. */
     }
     if (unit < 0xd800 || unit > 0xdfff) {
         return 6;
@@ -458,7 +462,7 @@ bool json_repair(struct buffer *out, struct slice json)
             copied = at + step;
         }
     }
-    if (copied > 0) { /* A string, and so what is bad in it, does not begin at 0. */
+    if (copied > 0) { /* `copied` is nonzero exactly if something was replaced. */
         buffer_append(out, json.data + copied, json.size - copied);
     }
     return copied > 0;
@@ -471,7 +475,7 @@ json_t *json_find(const json_t *object, const char *name)
     const char *key;
     json_t *value;
 
-    /* jansson's iterators take a plain pointer, though they change nothing. */
+    /* jansson's iterators take a non-const pointer, although they modify nothing. */
     union {
         const json_t *in;
         json_t *out;

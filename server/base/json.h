@@ -1,8 +1,10 @@
 #ifndef SERVER_BASE_JSON_H
 #define SERVER_BASE_JSON_H
 
-/* JSON in and out. Out: straight into a buffer, byte for byte as Go's encoding/json writes it. In:
- * jansson, with Go's leniency about what follows the first value and about the case of names. */
+/* JSON output and input. Output is appended directly to a buffer and matches Go's encoding/json
+ * byte for byte. The output functions report a failed allocation only through `out->failed`. Input
+ * is parsed by jansson, and the helpers here add Go's leniency, such as case-insensitive member
+ * names. */
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -12,44 +14,54 @@
 #include "kv/errmsg.h"
 #include "kv/slice.h"
 
-/* --- out: <, >, & and U+2028/9 are escaped as \u00xx --- */
+/* --- Writing values --- */
 
+/* Appends `text` as a quoted string. As in Go, <, >, &, U+2028 and U+2029 are escaped, and invalid
+ * UTF-8 becomes U+FFFD. */
 void json_put_string(struct buffer *out, struct slice text);
-void json_put_base64(struct buffer *out, struct slice bytes); /* with quotes; null when empty */
+/* Appends `bytes` as a quoted base64 string, or null if `bytes` is empty. */
+void json_put_base64(struct buffer *out, struct slice bytes);
 void json_put_u64(struct buffer *out, uint64_t value);
+/* Appends a signed decimal integer. */
 void json_put_i64(struct buffer *out, int64_t value);
-/* Shortest digits that read back as the same number, as Go writes them. Finite. */
+/* Appends the shortest decimal that parses back to `value`, as Go does. `value` must be finite. */
 void json_put_double(struct buffer *out, double value);
+/* Appends true or false. */
 void json_put_bool(struct buffer *out, bool value);
-void json_put_strings(struct buffer *out, struct strings list); /* array, or null */
-void json_put_map(struct buffer *out, struct strings pairs);    /* object of strings, or null */
+/* Appends an array of strings, or null if `list.null` is set. */
+void json_put_strings(struct buffer *out, struct strings list);
+/* Appends an object built from alternating names and values, or null if `pairs.null` is set. */
+void json_put_map(struct buffer *out, struct strings pairs);
 
-/* --- out: items of a list and members of an object. Each puts a comma first, but none where `out`
- * is empty or ends in '[', '{', ',' or ':' --- */
+/* --- Writing array items and object members. Each function first appends a comma, unless `out` is
+ * empty or ends with '[', '{', ',' or ':'. --- */
 
-void json_next(struct buffer *out);               /* the comma alone */
-void json_open(struct buffer *out, char bracket); /* begins a list or an object, also a member's */
-/* `"name":` for a name that is data: with the escapes of a string. */
+/* Appends only the separating comma, if one is needed. */
+void json_next(struct buffer *out);
+/* Starts an array or an object with `bracket`, either as an item or as a member's value. */
+void json_open(struct buffer *out, char bracket);
+/* Appends `"name":` with the name escaped. Use it for names that come from data. */
 void json_member_named(struct buffer *out, struct slice name);
-/* `"name":` for a name that the program chose: it has nothing to escape. */
+/* Appends `"name":` without escaping. Use it only for names that are fixed in the program. */
 void json_member_plain(struct buffer *out, struct slice name);
 
-/* As json_member_plain. Inline, like those below, so that the compiler counts a literal's bytes. */
+/* Like json_member_plain, but takes a C string. This function and the ones below are inline so that
+ * the length of a literal is computed at compile time. */
 static inline void json_member(struct buffer *out, const char *name)
 {
     json_member_plain(out, slice_from_text(name));
 }
 
-/* For a list, an object, or a string that the caller writes. */
+/* Appends `"name":` and the opening `bracket` (or quote) of a value that the caller completes. */
 static inline void json_member_open(struct buffer *out, const char *name, char bracket)
 {
     json_member(out, name);
     buffer_append_char(out, bracket);
 }
 
-/* `"name":` and the value, as json_put_string and so on write it: json_member_string,
- * json_member_u64, json_member_i64, json_member_double, json_member_bool, json_member_strings and
- * json_member_map. */
+/* Defines json_member_string, json_member_u64, json_member_i64, json_member_double,
+ * json_member_bool, json_member_strings and json_member_map. Each appends `"name":` and then writes
+ * the value with the matching json_put function. */
 #define JSON_MEMBER(kind, type)                                                                    \
     static inline void json_member_##kind(struct buffer *out, const char *name, type value)        \
     {                                                                                              \
@@ -65,48 +77,56 @@ JSON_MEMBER(strings, struct strings)
 JSON_MEMBER(map, struct strings)
 #undef JSON_MEMBER
 
+/* Appends a member whose value is the C string `value`, quoted and escaped. */
 static inline void json_member_text(struct buffer *out, const char *name, const char *value)
 {
     json_member_string(out, name, slice_from_text(value));
 }
 
-/* The number in quotes, as Serf's tags and Consul's statistics have it. */
+/* Appends a member whose value is a number in quotes, as used in Serf's tags and Consul's
+ * statistics. */
 static inline void json_member_quoted(struct buffer *out, const char *name, uint64_t value)
 {
     json_member_open(out, name, '"');
+    /* Appends an unsigned decimal integer. */
     json_put_u64(out, value);
     buffer_append_char(out, '"');
 }
 
-/* `json` is a value already written, as it is. */
+/* Appends a member whose value is `json`, which must be valid JSON and is copied verbatim. */
 static inline void json_member_json(struct buffer *out, const char *name, const char *json)
 {
     json_member(out, name);
     buffer_append_text(out, json);
 }
 
-/* --- in --- */
+/* --- Reading --- */
 
-/* The text of a string, borrowed from it; empty for anything else, and for NULL. */
+/* Returns the content of a JSON string, borrowed from `value`. Returns an empty slice for NULL and
+ * for other types. */
 static inline struct slice json_slice(const json_t *value)
 {
     return json_is_string(value) ? slice_from(json_string_value(value), json_string_length(value))
                                  : SLICE_EMPTY;
 }
 
-/* Member by name, compared without case, the last one wins (Go's rule); NULL if there is none. */
+/* Returns the member `name`, borrowed from `object`, or NULL if it is missing or `object` is not an
+ * object. As in Go, names are case-insensitive and the last match wins. */
 json_t *json_find(const json_t *object, const char *name);
 
-/* Go's base64.StdEncoding: whole groups, padded, line ends skipped. Appends the bytes. False, with
- * Go's text, for anything else. */
+/* Decodes `text` like Go's base64.StdEncoding and appends the bytes to `out`. Padding is required
+ * and line breaks are skipped. On invalid input, returns false and writes Go's error message to
+ * `err`. */
 bool json_base64_decode(struct buffer *out, struct slice text, struct errmsg *err);
-/* As Go's json.MarshalIndent with so many blanks (up to 4), and a final newline. `json` is compact
- * and ours. */
+/* Appends `json` to `out`, indented like Go's json.MarshalIndent with `blanks` spaces per level (at
+ * most 4), followed by a newline. The input is not validated and must be compact JSON that this
+ * program wrote. */
 void json_indent_by(struct buffer *out, struct slice json, size_t blanks);
-void json_indent(struct buffer *out, struct slice json); /* by 4, as Consul's ?pretty */
-/* What Go's decoder takes and jansson refuses: bytes in strings that are no UTF-8, and escapes of
- * half a surrogate pair, become U+FFFD, one for each byte or escape. True: there were some, and the
- * text with the rest as it was is appended to `out`; else nothing is. */
+/* Calls json_indent_by with 4 spaces, which matches Consul's ?pretty output. */
+void json_indent(struct buffer *out, struct slice json);
+/* Repairs input that Go's decoder accepts but jansson rejects. Within strings, each invalid UTF-8
+ * byte and each unpaired surrogate escape becomes U+FFFD. If anything needed repair, appends the
+ * repaired document to `out` and returns true. Otherwise appends nothing and returns false. */
 bool json_repair(struct buffer *out, struct slice json);
 
 #endif

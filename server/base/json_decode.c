@@ -1,3 +1,5 @@
+/* Decodes JSON objects into structs, with the rules and error messages of Go's encoding/json. */
+
 #include "server/base/json_decode.h"
 
 #include <assert.h>
@@ -51,7 +53,7 @@ bool json_name_equal(const char *a, const char *b)
 static bool json_decode_mismatch(const json_t *value, const char *type_name, const char *name,
                                  const char *wanted, struct errmsg *err)
 {
-    /* Go names the last part of the type; anonymous structs have none. */
+    /* Go's message uses the type name without its package. An anonymous struct has no name. */
     const char *dot = strrchr(type_name, '.');
 
     (void)errmsg_set(err, JSON_DECODE_ERROR,
@@ -70,15 +72,15 @@ static bool json_decode_duration(const json_t *value, int64_t *out, struct errms
         *out = json_integer_value(value);
     } else if (json_is_real(value)) {
         const double number = json_real_value(value);
-        /* Beyond this the conversion to a 64-bit integer is undefined. */
+        /* Outside this range, the conversion to a 64-bit integer is undefined. */
         *out = number > -9.2e18 && number < 9.2e18 ? (int64_t)number : 0;
     } else {
-        *out = 0; /* Consul takes a value of another type as none. */
+        *out = 0; /* Consul treats a value of any other type as zero. */
     }
     return true;
 }
 
-/* jansson's iteration wants a pointer to non-const, though it only reads. */
+/* jansson's iterators take a non-const pointer, although they modify nothing. */
 static json_t *json_decode_unconst(const json_t *value)
 {
     union {
@@ -89,9 +91,9 @@ static json_t *json_decode_unconst(const json_t *value)
     return pun.out;
 }
 
-/* What Go would stumble over, and what it wanted instead; NULL when there is nothing. Within a list
- * that is its first item of another type. A null inside becomes the empty value that Go makes of
- * it. */
+/* Checks that `value` is an array of strings. Returns NULL if it is. Otherwise returns the value or
+ * the first item that has the wrong type, and sets `*wanted` to the expected Go type. As in Go,
+ * null items are replaced with empty strings. */
 static const json_t *json_decode_bad_strings(const json_t *value, const char **wanted)
 {
     size_t i;
@@ -205,7 +207,7 @@ static bool json_decode_by(bool (*equal)(const char *, const char *), const json
 {
     assert(field_count > 0);
     if (json_is_null(value)) {
-        return true; /* Go leaves everything at its zero value. */
+        return true; /* Like Go, leave the struct unchanged. */
     }
     if (!json_is_object(value)) {
         (void)errmsg_set(err, JSON_DECODE_ERROR,

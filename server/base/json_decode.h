@@ -1,9 +1,10 @@
 #ifndef SERVER_BASE_JSON_DECODE_H
 #define SERVER_BASE_JSON_DECODE_H
 
-/* Reads a JSON object into a struct by a table of members, as Go's encoding/json does with unknown
- * members disallowed: names match without case, null changes nothing, the last of several wins, and
- * errors have Go's words. Where Consul takes another spelling too, that is a line of the table. */
+/* Decodes a JSON object into a struct, driven by a table of fields. It behaves like Go's
+ * encoding/json with DisallowUnknownFields: names are case-insensitive, null leaves a field
+ * unchanged, the last duplicate wins, and error messages are Go's. An alternative spelling that
+ * Consul accepts needs its own table entry. */
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -14,45 +15,49 @@
 #include "kv/slice.h"
 
 enum json_field_type {
-    JSON_FIELD_STRING,        /* struct slice, borrowed from the document */
-    JSON_FIELD_BOOL,          /* bool */
-    JSON_FIELD_INT,           /* int64_t */
-    JSON_FIELD_DURATION,      /* int64_t nanoseconds, from a number of them or a duration's text */
-    JSON_FIELD_DURATION_ONLY, /* the same; other types are refused, else they count as 0 */
+    JSON_FIELD_STRING, /* struct slice, borrowed from the document */
+    JSON_FIELD_BOOL,   /* bool */
+    JSON_FIELD_INT,    /* int64_t */
+    /* int64_t nanoseconds, from a number or a duration string; other JSON types give 0 */
+    JSON_FIELD_DURATION,
+    JSON_FIELD_DURATION_ONLY, /* like JSON_FIELD_DURATION, but other JSON types are errors */
     JSON_FIELD_STRINGS,       /* const json_t *: array of strings */
     JSON_FIELD_STRING_MAP,    /* const json_t *: object of strings */
     JSON_FIELD_STRINGS_MAP,   /* const json_t *: object of arrays of strings */
     JSON_FIELD_OBJECT,        /* const json_t * */
     JSON_FIELD_ARRAY,         /* const json_t * */
-    JSON_FIELD_ANY,           /* accepted without effect */
+    JSON_FIELD_ANY,           /* accepted and ignored */
 };
 
 struct json_field {
-    const char *name; /* as Go spells it: "EnableTagOverride"; NULL: all that have no line before */
+    /* The name as Go spells it, such as "EnableTagOverride". NULL matches every name. */
+    const char *name;
     enum json_field_type type;
-    size_t offset; /* of the member in the struct; unused for JSON_FIELD_ANY */
+    size_t offset; /* offset of the field in the struct; unused for JSON_FIELD_ANY */
 };
 
-/* The last line of a table for an object whose unknown members are ignored. */
+/* End a table with this entry to ignore unknown members. */
 #define JSON_FIELD_OTHERS                                                                          \
     {                                                                                              \
         NULL, JSON_FIELD_ANY, 0                                                                    \
     }
 
-/* Fills `out`, which the caller has set to its defaults. False with Go's text in `err`: then `out`
- * may be half filled. `type_name` is how Go calls what it reads into ("structs.RegisterRequest").
- */
+/* Decodes `value` into the struct `out`, which the caller has initialized with defaults. Stored
+ * slices and pointers borrow from `value`. `type_name` is the Go type to name in error messages,
+ * such as "structs.RegisterRequest". On failure, returns false with Go's message in `err`, and
+ * `out` may be partly filled. */
 bool json_decode(const json_t *value, const char *type_name, const struct json_field *fields,
                  size_t field_count, void *out, struct errmsg *err);
 
-/* The same for configuration files, which may write enable_tag_override for EnableTagOverride:
- * underscores do not count. */
+/* Like json_decode, but ignores underscores in names, because configuration files may spell
+ * EnableTagOverride as enable_tag_override. */
 bool json_decode_file(const json_t *value, const char *type_name, const struct json_field *fields,
                       size_t field_count, void *out, struct errmsg *err);
 
-/* Whether two names are one in a configuration file: case and underscores do not count. */
+/* Returns whether two names are equal when case and underscores are ignored. */
 bool json_name_equal(const char *a, const char *b);
-/* The document's own words for what a value is, as in Go's "cannot unmarshal X". */
+/* Returns a static name for the JSON type of `value`, as used in Go's "cannot unmarshal X"
+ * messages. */
 const char *json_go_type(const json_t *value);
 
 #endif

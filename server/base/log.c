@@ -1,3 +1,6 @@
+/* Filters and formats log events, and extracts their key=value fields. log_output.c writes them
+ * out. */
+
 #include "server/base/log.h"
 
 #include <pthread.h>
@@ -9,11 +12,12 @@
 #include <strings.h>
 #include <time.h>
 
-/* Relaxed is enough: a line more or less around a change of level does not matter. */
+/* Relaxed ordering is enough, because it does not matter exactly when a level change takes
+ * effect. */
 static atomic_int log_level_now = LOG_INFO;
-static atomic_int log_tap_level = LOG_ERROR + 1; /* above all levels: there is no tap */
+static atomic_int log_tap_level = LOG_ERROR + 1; /* LOG_ERROR + 1 means that no tap is set. */
 
-/* Held while the tap runs or changes. */
+/* This lock is held while the tap is called or replaced. */
 static pthread_mutex_t log_tap_lock = PTHREAD_MUTEX_INITIALIZER;
 static log_tap log_tap_call;
 static void *log_tap_context;
@@ -67,7 +71,7 @@ const char *log_level_name(enum log_level level)
 
 void log_tap_set(log_tap tap, void *context, enum log_level level)
 {
-    (void)pthread_mutex_lock(&log_tap_lock); /* fails for recursion only: the tap does not log */
+    (void)pthread_mutex_lock(&log_tap_lock); /* The tap never logs, so this cannot deadlock. */
     log_tap_call = tap;
     log_tap_context = context;
     atomic_store_explicit(&log_tap_level, tap == NULL ? LOG_ERROR + 1 : (int)level,
@@ -75,7 +79,7 @@ void log_tap_set(log_tap tap, void *context, enum log_level level)
     (void)pthread_mutex_unlock(&log_tap_lock);
 }
 
-/* Padded to one width, so that modules stand in a column. */
+/* Returns the level's label, padded to a fixed width so that module names line up. */
 static const char *log_level_label(enum log_level level)
 {
     switch (level) {
@@ -93,7 +97,8 @@ static const char *log_level_label(enum log_level level)
     return "[?]    ";
 }
 
-/* 2026-01-31T12:00:00.123Z, in local time with its offset as Consul has it. */
+/* Formats a timestamp as Consul does, in local time with the UTC offset:
+ * 2026-01-31T12:00:00.123Z. */
 static size_t log_format_time(char *out, size_t out_bytes, const struct timespec *when)
 {
     struct tm parts;
@@ -111,8 +116,8 @@ static size_t log_format_time(char *out, size_t out_bytes, const struct timespec
     return size > 0 && (size_t)size < out_bytes ? (size_t)size : 0;
 }
 
-/* Whether text[at] is of a control character beyond ASCII, U+0080 to U+009F, which is C2 80 to C2
- * 9F in UTF-8: some terminals obey U+009B as ESC [. */
+/* Returns whether text[at] is part of a C1 control character (U+0080 to U+009F, or C2 80 to C2 9F
+ * in UTF-8). These need escaping because some terminals treat U+009B as ESC [. */
 static bool log_is_high_control(const char *text, size_t at)
 {
     const unsigned char *bytes = (const unsigned char *)text;
@@ -121,8 +126,8 @@ static bool log_is_high_control(const char *text, size_t at)
     return second > 0 && bytes[second - 1] == 0xc2 && (bytes[second] & 0xe0) == 0x80;
 }
 
-/* Copies text with control characters as \n, \t or \xNN: one event stays one line, and a terminal
- * is not driven by what a stranger put into a name. Returns the size written. */
+/* Copies `text` with control characters escaped, and returns the number of bytes written. Escaping
+ * keeps each event on one line and prevents untrusted names from sending commands to a terminal. */
 static size_t log_escape(char *out, size_t out_bytes, const char *text)
 {
     static const char hex[] = "0123456789abcdef";
@@ -158,12 +163,12 @@ size_t log_format(char out[LOG_LINE_BYTES_MAX], const struct log_event *event)
     return size;
 }
 
-/* --- fields --- */
+/* --- Fields --- */
 
-/* Where a field stands in the format of its event. */
+/* The position of a key=value field in a format string. */
 struct log_mark {
     struct slice key;
-    size_t begin, end; /* of the value */
+    size_t begin, end; /* offsets of the value in the format string */
     bool number;
 };
 
@@ -173,7 +178,7 @@ static bool log_is_key_byte(char c)
            c == '-' || c == '.';
 }
 
-/* Whether the value is "%d", "%llu" or the like and nothing else. */
+/* Returns whether the value consists of exactly one integer conversion, such as "%d" or "%llu". */
 static bool log_is_integer(const char *begin, const char *end)
 {
     const char *at = begin + 1;
@@ -184,7 +189,8 @@ static bool log_is_integer(const char *begin, const char *end)
     return *begin == '%' && at + 1 == end && strchr("diu", *at) != NULL;
 }
 
-/* Reads the field at `at`, and the blank behind it. NULL: there is none. */
+/* Parses the field at `at` and the space after it. Returns the position that follows, or NULL if
+ * there is no field. */
 static const char *log_take_mark(const char *format, const char *at, struct log_mark *out)
 {
     const char *key = at;
@@ -211,7 +217,8 @@ static const char *log_take_mark(const char *format, const char *at, struct log_
     return *end == ' ' ? end + 1 : *end == '\0' ? end : NULL;
 }
 
-/* The fields are what follows a ": " up to the end, if all of that is fields. Returns how many. */
+/* Finds the fields in a format string and returns their number. The fields start after the first ":
+ * " that is followed by nothing but key=value pairs. */
 static size_t log_marks(const char *format, struct log_mark marks[LOG_FIELDS_MAX],
                         size_t *message_end)
 {
@@ -230,7 +237,8 @@ static size_t log_marks(const char *format, struct log_mark marks[LOG_FIELDS_MAX
     return 0;
 }
 
-/* Where in the text the format's first `size` bytes end: as long as they are when printed alone. */
+/* Maps the offset `size` in the format string to an offset in the formatted text, by formatting
+ * only that prefix. */
 static size_t log_printed(const char *format, size_t size, va_list arguments)
 {
     char head[LOG_TEXT_BYTES_MAX];
@@ -244,8 +252,9 @@ static size_t log_printed(const char *format, size_t size, va_list arguments)
     return printed < 0 ? SIZE_MAX : (size_t)printed;
 }
 
-/* Finds the fields by the format, never by the text: what strangers put into a value stays there.
- * Leaves an event without fields as it is, and one that was cut off. */
+/* Splits the event's text into a message and fields. The split is based on the format string, so an
+ * untrusted value cannot forge a field. If the text was truncated, the whole text is used as the
+ * message. */
 static void log_find_fields(struct log_event *event, struct log_field fields[LOG_FIELDS_MAX],
                             const char *format, va_list arguments)
 {
@@ -297,9 +306,9 @@ void log_write(enum log_level level, const char *module, const char *format, ...
     const int text_size = vsnprintf(text, sizeof(text), format, arguments);
     va_end(arguments);
     if (text_size < 0) {
-        return; /* A broken format. Nobody can be told: this is the log. */
+        return; /* The format is invalid, and there is nowhere to report that. */
     }
-    (void)clock_gettime(CLOCK_REALTIME, &event.when); /* Cannot fail for this clock. */
+    (void)clock_gettime(CLOCK_REALTIME, &event.when); /* This cannot fail for this clock. */
     const bool tapped = (int)level >= atomic_load_explicit(&log_tap_level, memory_order_relaxed);
 
     if (tapped || log_is_json()) {

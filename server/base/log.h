@@ -1,9 +1,12 @@
 #ifndef SERVER_BASE_LOG_H
 #define SERVER_BASE_LOG_H
 
-/* The process's log: one line an event on stderr, and where log_open says, as Consul writes them:
+/* The process-wide log. Each event is written as one line in Consul's format, to stderr and to the
+ * outputs set by log_open:
+ *
  * 2026-01-31T12:00:00.123Z [INFO]  agent.server.raft: entering leader state: term=7
- * Its settings are the only globals of the process. Safe from any thread. */
+ *
+ * The log's settings are global. Any thread may log. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -15,75 +18,90 @@
 
 enum log_level { LOG_TRACE, LOG_DEBUG, LOG_INFO, LOG_WARN, LOG_ERROR };
 
-/* "trace", "debug", "info", "warn"/"warning", "err"/"error", any case. */
+/* Parses "trace", "debug", "info", "warn", "warning", "err" or "error", ignoring case. Returns
+ * false for any other text. */
 bool log_level_parse(const char *text, enum log_level *level);
+/* Sets the lowest level that is written to the outputs. The default is LOG_INFO. */
 void log_level_set(enum log_level level);
+/* Returns whether an event of this level would reach the outputs or the tap. */
 bool log_enabled(enum log_level level);
 
-/* `module` is the dotted name, e.g. "agent.http". Control bytes in the text are escaped: one event,
- * one line. Facts stand behind the message as fields: "entering leader state: term=%llu name=%s",
- * or name=\"%s\" for what may hold blanks. */
+/* Logs an event. `module` is a dotted name such as "agent.http". Control characters are escaped so
+ * that the event stays on one line. Put details after the message as fields, as in "entering leader
+ * state: term=%llu name=%s", and quote any value that may contain spaces. Output errors are
+ * ignored. */
 void log_write(enum log_level level, const char *module, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
 enum {
-    LOG_TEXT_BYTES_MAX = 4096, /* of one event, before escaping; the rest is cut off */
+    /* maximum size of an event's text before escaping; the rest is truncated */
+    LOG_TEXT_BYTES_MAX = 4096,
+    /* The maximum length of a module name in a log line. */
     LOG_MODULE_BYTES_MAX = 128,
+    /* The maximum size of a formatted and escaped log line. */
     LOG_LINE_BYTES_MAX = 2 * LOG_TEXT_BYTES_MAX + 256,
-    LOG_FIELDS_MAX = 16, /* of one event; with more it has none */
+    LOG_FIELDS_MAX = 16, /* maximum fields per event; an event with more is treated as plain text */
 };
 
 struct log_field {
     struct slice key;
-    struct slice value; /* in the event's text, without quotes */
-    bool number;        /* an integer was logged */
+    struct slice value; /* points into the event's text and excludes any quotes */
+    bool number;        /* whether the value is an integer */
 };
 
 struct log_event {
     enum log_level level;
-    struct timespec when; /* wall clock */
+    struct timespec when; /* wall-clock time */
     const char *module;
-    const char *text; /* before escaping: the message, and all fields */
+    const char *text; /* the message and all fields, not yet escaped */
     struct slice message;
     const struct log_field *fields;
     size_t field_count;
 };
 
-/* The event as a line with its end, without NUL. Returns its size. */
+/* Formats the event as a line that ends with a newline and is not NUL-terminated. Returns its size
+ * in bytes. */
 size_t log_format(char out[LOG_LINE_BYTES_MAX], const struct log_event *event);
-/* The same as one line of JSON, with Consul's members. */
+/* Appends the event to `out` as one line of JSON with Consul's member names. A failed allocation
+ * sets `out->failed`. */
 void log_format_json(struct buffer *out, const struct log_event *event);
-/* "trace", "debug", "info", "warn", "error". */
+/* Returns the static string "trace", "debug", "info", "warn" or "error". */
 const char *log_level_name(enum log_level level);
 
-/* A function that gets every event from `level` on, whatever the level of stderr. It is called from
- * any thread, one call at a time, and must neither log nor wait. There is one tap at most. After
- * log_tap_set(NULL, ..) has returned, no call is under way. */
+/* A callback that receives log events. It may be called from any thread, but calls never overlap.
+ * It must not log or block. The event is valid only during the call. */
 typedef void (*log_tap)(void *context, const struct log_event *event);
+/* Installs the single tap, or removes it if `tap` is NULL. The tap receives every event at `level`
+ * or above, regardless of log_level_set. When this function returns, no call to the previous tap is
+ * in progress. */
 void log_tap_set(log_tap tap, void *context, enum log_level level);
 
-/* --- where lines go: log_output.c --- */
+/* --- Outputs (log_output.c) --- */
 
 struct log_options {
     bool json;
-    /* "dir/name.log" makes files dir/name-NANOSECONDS.log, "dir/" such of the name consul, as
-     * Consul 1.8 does. "": none. */
+    /* The log file, or "" for none. As in Consul 1.8, "dir/name.log" produces files named
+     * dir/name-NANOSECONDS.log, and "dir/" uses the name "consul". */
     const char *file;
-    uint64_t rotate_bytes; /* after which the next file begins; 0: any number */
-    uint64_t rotate_ms;    /* the same; 0: a day */
-    int64_t old_files;     /* that are kept; 0: all; negative: none */
-    int syslog_facility;   /* log_facility's; negative: no syslog */
+    uint64_t rotate_bytes; /* file size at which a new file is started; 0 means no limit */
+    uint64_t rotate_ms;    /* file age at which a new file is started; 0 means one day */
+    int64_t old_files;   /* number of old files to keep; 0 keeps all, a negative value keeps none */
+    int syslog_facility; /* a result of log_facility; a negative value disables syslog */
 };
 
-/* Of "LOCAL0", "daemon" and so on (RFC 5424, 6.2.1); -1 for other words. */
+/* Returns the number of a syslog facility such as "LOCAL0" or "daemon" (RFC 5424, 6.2.1), or -1 if
+ * the name is unknown. Case is ignored. */
 int log_facility(const char *name);
-/* Once, before threads start. From now on a warning or an error that comes again word for word is
- * written ten times a minute. Returns 0, or -1 with `err`: the file cannot be made. */
+/* Sets up the log outputs. Call it once, before any thread starts. `options` is borrowed for the
+ * call. Afterwards, identical warnings and errors are limited to ten per minute. Returns 0, or -1
+ * with a message in `err` if the log file cannot be created. */
 int log_open(const struct log_options *options, struct errmsg *err);
-/* Whether lines go to a file or to syslog, too. */
+/* Returns whether the log also goes to a file or to syslog. */
 bool log_is_kept(void);
-/* For log_write: whether events need their fields; and the event to all outputs. */
+/* Returns whether the log is written as JSON, in which case log_write must extract the fields. */
 bool log_is_json(void);
+/* Writes the event to every output, unless it is suppressed as a repetition. Only log_write should
+ * call this. Write errors are ignored. */
 void log_output(const struct log_event *event);
 
 #endif

@@ -1,5 +1,5 @@
-/* Where the log's lines go: stderr, files, syslog. A log that cannot be written must not stop the
- * server, so no failure is told after log_open. */
+/* Writes log lines to stderr, log files and syslog. A log that cannot be written must not stop the
+ * server, so errors are ignored after log_open. */
 
 #include <fcntl.h>
 #include <glob.h>
@@ -16,7 +16,8 @@
 #include "server/base/log.h"
 
 enum {
-    LOG_REPEATS_MAX = 10, /* of one warning or error in a minute; further ones are counted */
+    /* identical warnings or errors logged per minute; the rest are suppressed */
+    LOG_REPEATS_MAX = 10,
     LOG_REPEAT_S = 60,
     LOG_REPEAT_SLOTS = 32,
     LOG_DAY_MS = 24 * 3600 * 1000,
@@ -25,25 +26,25 @@ enum {
 #define LOG_FIVE_DIGITS "[0-9][0-9][0-9][0-9][0-9]"
 
 struct log_repeat {
-    uint64_t hash; /* of the text */
+    uint64_t hash; /* hash of the event's text */
     time_t since_s;
     unsigned count;
 };
 
-/* All but `options`, which log_open alone writes, is under the lock. */
+/* This lock protects `sinks`, except for `options`, which only log_open writes. */
 static pthread_mutex_t log_lock = PTHREAD_MUTEX_INITIALIZER;
 static struct {
     bool open;
     struct log_options options;
-    char stem[PATH_MAX - 256], ending[64]; /* of the files' names */
-    int file, syslog;                      /* -1: none */
-    uint64_t file_bytes, file_ms;          /* written to it; when it was begun */
+    char stem[PATH_MAX - 256], ending[64]; /* the parts of a log file name around the timestamp */
+    int file, syslog;                      /* file descriptors, or -1 if unused */
+    uint64_t file_bytes, file_ms;          /* size and creation time of the current file */
     struct log_repeat repeats[LOG_REPEAT_SLOTS];
 } sinks;
 
 /* --- JSON --- */
 
-/* Consul sorts them. */
+/* Appends the fields sorted by key, as Consul does. */
 static void log_put_fields(struct buffer *out, const struct log_event *event)
 {
     const struct log_field *sorted[LOG_FIELDS_MAX];
@@ -80,7 +81,7 @@ void log_format_json(struct buffer *out, const struct log_event *event)
     json_member_text(out, "@level", log_level_name(event->level));
     json_member_string(out, "@message", event->message);
     json_member_text(out, "@module", event->module);
-    /* Go's "Z07:00". */
+    /* Convert the UTC offset to Go's "Z07:00" layout. */
     if (strcmp(zone, "+0000") == 0) {
         (void)snprintf(zone, sizeof(zone), "Z");
     } else if (strlen(zone) == 5) {
@@ -98,14 +99,14 @@ bool log_is_json(void)
     return sinks.options.json;
 }
 
-/* --- files --- */
+/* --- Log files --- */
 
 static uint64_t log_ms(const struct timespec *when)
 {
     return (uint64_t)when->tv_sec * 1000 + (uint64_t)when->tv_nsec / 1000000;
 }
 
-/* Removes the oldest of our own files, but never `current`. */
+/* Removes the oldest log files beyond the configured number. It never removes `current`. */
 static void file_prune(const char *current)
 {
     const size_t kept = 1 + (sinks.options.old_files < 0 ? 0 : (size_t)sinks.options.old_files);
@@ -125,7 +126,8 @@ static void file_prune(const char *current)
     }
 }
 
-/* False, with errno: the last file goes on. */
+/* Starts a new log file. On failure, returns false with errno set, and the previous file stays in
+ * use. */
 static bool file_begin(const struct timespec *when)
 {
     char path[PATH_MAX];
@@ -159,7 +161,7 @@ static void file_write(const struct log_event *event, struct slice line)
     sinks.file_bytes += write(sinks.file, line.data, line.size) > 0 ? line.size : 0;
 }
 
-/* --- syslog --- */
+/* --- Syslog --- */
 
 int log_facility(const char *name)
 {
@@ -175,7 +177,8 @@ int log_facility(const char *name)
     return facility;
 }
 
-/* Not by syslog(3), which waits for a daemon that hangs. Severities are Consul's. */
+/* Sends the line directly to /dev/log, because syslog(3) would block if the syslog daemon hangs.
+ * The severities match Consul's. */
 static void syslog_write(const struct log_event *event, struct slice line)
 {
     static const struct sockaddr_un daemon = {AF_UNIX, "/dev/log"};
@@ -189,7 +192,7 @@ static void syslog_write(const struct log_event *event, struct slice line)
     buffer_deinit(&message);
 }
 
-/* --- all of them --- */
+/* --- All outputs --- */
 
 int log_open(const struct log_options *options, struct errmsg *err)
 {
@@ -200,7 +203,7 @@ int log_open(const struct log_options *options, struct errmsg *err)
 
     sinks.open = true;
     sinks.options = *options;
-    sinks.options.file = NULL; /* It was borrowed. */
+    sinks.options.file = NULL; /* The string is only borrowed for this call. */
     sinks.file = -1;
     sinks.syslog =
         options->syslog_facility < 0 ? -1 : socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
@@ -244,7 +247,8 @@ static void log_emit(const struct log_event *event)
     buffer_deinit(&json);
 }
 
-/* How often this text has come within its minute, this time included. */
+/* Returns how often the event's text has been logged in its current one-minute window, including
+ * this time. */
 static unsigned log_count(const struct log_event *event)
 {
     uint64_t hash = 0xcbf29ce484222325ULL; /* FNV-1a */

@@ -1,3 +1,5 @@
+/* Implements the metrics registry and its JSON, Prometheus and statsd output. */
+
 #include "server/base/metrics.h"
 
 #include <assert.h>
@@ -13,52 +15,56 @@
 #include "server/base/usage.h"
 
 enum {
-    /* Quantiles are read off a histogram of four buckets an octave: 19% apart at most. */
+    /* Quantiles are estimated from a histogram with four buckets for each power of two (octave), so
+     * an estimate is at most 25% too high. */
     METRICS_BUCKETS_PER_OCTAVE = 4,
-    METRICS_OCTAVE_MIN = -14, /* 2^-14 ms is 61 ns: below it, one bucket */
-    METRICS_OCTAVE_MAX = 26,  /* 2^26 ms is 18 hours: above it, one bucket */
+    METRICS_OCTAVE_MIN = -14, /* All samples below 2^-14 ms (61 ns) share one bucket. */
+    METRICS_OCTAVE_MAX = 26,  /* All samples above 2^26 ms (18 hours) share one bucket. */
     METRICS_BUCKETS = (METRICS_OCTAVE_MAX - METRICS_OCTAVE_MIN) * METRICS_BUCKETS_PER_OCTAVE + 2,
 };
 
-/* The events of one interval, or of several. */
+/* Aggregated statistics for the events of one or more intervals. */
 struct metrics_sum {
-    uint64_t count; /* events */
+    uint64_t count; /* number of events */
     double sum, squares, min, max;
 };
 
-/* One metric. The atomics are written by any thread, the rest by the loop. Relaxed throughout: the
- * fields of one event may fall into two intervals, which nobody can see. */
+/* One metric. Any thread may write the atomic fields, and only the event loop writes the others.
+ * All updates use relaxed ordering. The count and the sum of one event may therefore land in
+ * different intervals, which is harmless. */
 struct metrics_entry {
     enum metric_kind kind;
     char *name;  /* owned */
     char *label; /* owned; "name=value", or "" */
     const char *help;
-    bool kept;              /* passes the filters */
-    atomic_bool set;        /* a gauge whose value is known */
-    _Atomic uint64_t count; /* events of this interval */
-    _Atomic double sum;     /* a gauge's value */
+    bool kept;              /* whether the metric passes the prefix filters */
+    atomic_bool set;        /* for a gauge, whether it has a value */
+    _Atomic uint64_t count; /* number of events in the current interval */
+    _Atomic double sum;     /* sum of the current interval's events, or the value of a gauge */
     _Atomic double squares;
-    _Atomic double min, max;   /* valid while count > 0 */
-    _Atomic uint32_t *buckets; /* samples: METRICS_BUCKETS; NULL for others */
+    _Atomic double min, max; /* valid while count > 0 */
+    /* METRICS_BUCKETS histogram buckets; NULL unless the kind is METRIC_SAMPLE */
+    _Atomic uint32_t *buckets;
     uint32_t *buckets_last;
     struct metrics_sum last;  /* the last complete interval */
-    struct metrics_sum total; /* all complete intervals */
-    uint64_t seen;            /* the total that metrics_count_total was given last */
+    struct metrics_sum total; /* the sum of all complete intervals */
+    uint64_t seen;            /* the total most recently passed to metrics_count_total */
 };
 
 struct metrics {
-    struct metrics_entry *entries[METRICS_MAX]; /* the first `count` are set, and never change */
+    /* The first `count` entries are set and never change. */
+    struct metrics_entry *entries[METRICS_MAX];
     atomic_int count;
     char *prefix;
     char *node;
-    char *hostname; /* NULL: none */
+    char *hostname; /* NULL if gauge names do not include the host name */
     char **filters;
     size_t filter_count;
     bool filter_default;
     uint64_t interval_end_ms;
-    int64_t interval_start_s; /* the current interval's, wall clock */
-    int64_t last_start_s;     /* the last complete one's; 0: there is none yet */
-    double started_s;         /* wall clock */
+    int64_t interval_start_s; /* start of the current interval, in Unix time */
+    int64_t last_start_s;     /* start of the last complete interval, or 0 if there is none yet */
+    double started_s;         /* creation time of the registry, in Unix time */
 };
 
 static const struct {
@@ -70,9 +76,10 @@ static const struct {
 #undef METRIC
 };
 
-/* --- life --- */
+/* --- Creation and destruction --- */
 
-/* Consul's rule: the longest filter that the name begins with decides. */
+/* Returns whether the metric passes the filters. As in Consul, the longest matching prefix
+ * decides. */
 static bool metrics_filter(const struct metrics *metrics, const char *name)
 {
     char full[2 * METRICS_NAME_BYTES_MAX];
@@ -103,7 +110,8 @@ static void metrics_entry_free(struct metrics_entry *entry)
     }
 }
 
-/* The label in full; owned by the caller, NULL without memory. */
+/* Copies the label, expanding "node" to "node=<name>". The caller frees the result. Returns NULL
+ * when out of memory. */
 static char *metrics_label(const struct metrics *metrics, const char *label)
 {
     char *text = NULL;
@@ -208,7 +216,7 @@ void metrics_free(struct metrics *metrics)
     free(metrics);
 }
 
-/* --- counting --- */
+/* --- Recording --- */
 
 static struct metrics_entry *metrics_entry(const struct metrics *metrics, int metric)
 {
@@ -228,7 +236,8 @@ static void metrics_add_double(_Atomic double *to, double value)
     }
 }
 
-/* Widens min and max to hold `value`. `first`: of its interval, so that both are set to it. */
+/* Extends min and max to include `value`. For the `first` event of an interval, both are set to
+ * `value`. */
 static void metrics_widen(struct metrics_entry *entry, double value, bool first)
 {
     double old = atomic_load_explicit(&entry->min, memory_order_relaxed);
@@ -284,7 +293,8 @@ void metrics_gauge_end(struct metrics *metrics, int metric)
     }
 }
 
-/* Bucket 0 holds what is too small, the last one what is too large. */
+/* Returns the histogram bucket for `value`. The first and last buckets collect values that are out
+ * of range. */
 static size_t metrics_bucket(double value)
 {
     int exponent;
@@ -293,9 +303,9 @@ static size_t metrics_bucket(double value)
         return 0;
     }
     if (isinf(value)) {
-        return METRICS_BUCKETS - 1; /* frexp has no exponent for it */
+        return METRICS_BUCKETS - 1; /* frexp gives no exponent for infinity. */
     }
-    const double fraction = frexp(value, &exponent); /* value = fraction * 2^exponent, >= 0.5 */
+    const double fraction = frexp(value, &exponent); /* 0.5 <= fraction < 1 */
     const int octave = exponent - 1 - METRICS_OCTAVE_MIN;
 
     if (octave < 0) {
@@ -308,7 +318,7 @@ static size_t metrics_bucket(double value)
     return 1 + (size_t)octave * METRICS_BUCKETS_PER_OCTAVE + (size_t)part;
 }
 
-/* Its upper end. */
+/* Returns the upper bound of a bucket. */
 static double metrics_bucket_value(size_t bucket)
 {
     if (bucket == 0) {
@@ -352,7 +362,7 @@ void metrics_count_total(struct metrics *metrics, int metric, uint64_t total)
     }
 }
 
-/* --- intervals --- */
+/* --- Intervals --- */
 
 static void metrics_sum_add(struct metrics_sum *to, const struct metrics_sum *sum)
 {
@@ -415,7 +425,7 @@ void metrics_turn(struct metrics *metrics, uint64_t now_ms, int64_t wall_s)
     metrics->interval_end_ms = now_ms + METRICS_INTERVAL_MS;
 }
 
-/* --- reading --- */
+/* --- Output --- */
 
 static int metrics_compare(const void *left, const void *right)
 {
@@ -426,7 +436,7 @@ static int metrics_compare(const void *left, const void *right)
     return order != 0 ? order : strcmp((*a)->label, (*b)->label);
 }
 
-/* Those that are kept, by name and label. Returns how many. */
+/* Collects the metrics that pass the filters, sorted by name and label. Returns their number. */
 static size_t metrics_sorted(struct metrics *metrics, struct metrics_entry *out[METRICS_MAX])
 {
     size_t count = 0;
@@ -440,7 +450,8 @@ static size_t metrics_sorted(struct metrics *metrics, struct metrics_entry *out[
     return count;
 }
 
-/* The interval that JSON shows: the last complete one, or the first while it lasts. */
+/* Returns the interval for JSON output. That is the last complete interval, or the current one if
+ * none is complete yet. */
 static struct metrics_sum metrics_shown(const struct metrics *metrics, struct metrics_entry *entry)
 {
     return metrics->last_start_s == 0 ? metrics_current(entry) : entry->last;
@@ -475,7 +486,7 @@ static void metrics_put_labels(const struct metrics_entry *entry, struct buffer 
     buffer_append_text(out, "}}");
 }
 
-/* JSON has no NaN and no infinity: they become 0. */
+/* JSON cannot represent NaN or infinity, so they are written as 0. */
 static void metrics_put_number(struct buffer *out, const char *name, double value)
 {
     json_member(out, name);
@@ -486,7 +497,7 @@ static void metrics_put_sum(struct buffer *out, const struct metrics_sum *sum)
 {
     const double count = (double)sum->count;
     const double mean = sum->sum / count;
-    /* The variance of a sample, as go-metrics computes it, not of the population. */
+    /* Like go-metrics, use the sample variance and not the population variance. */
     const double variance =
         sum->count < 2 ? 0 : (count * sum->squares - sum->sum * sum->sum) / (count * (count - 1));
 
@@ -593,8 +604,8 @@ void metrics_put_json(struct metrics *metrics, struct buffer *out)
     buffer_append_text(out, "]}");
 }
 
-/* A name as Consul's Prometheus sink writes it: what is no letter, digit or underscore becomes an
- * underscore. */
+/* Appends a name as Consul's Prometheus sink does, with an underscore for every character that is
+ * not a letter or digit. */
 static void metrics_put_flat(struct buffer *out, const char *text)
 {
     for (; *text != '\0'; text++) {
@@ -605,7 +616,8 @@ static void metrics_put_flat(struct buffer *out, const char *text)
     }
 }
 
-/* The value below which the share `q` of the samples of the last and the current interval lie. */
+/* Estimates the `q` quantile of the samples in the last and the current interval. Returns NAN if
+ * there are none. */
 static double metrics_quantile(struct metrics_entry *entry, double q)
 {
     uint64_t total = 0, seen = 0;
@@ -624,7 +636,7 @@ static double metrics_quantile(struct metrics_entry *entry, double q)
     return NAN;
 }
 
-/* The label as `name="value"`, "" for none. */
+/* Appends the label as `name="value"`. Appends nothing for an empty label. */
 static void metrics_put_pair(struct buffer *out, const char *label)
 {
     const char *at = label;
@@ -645,7 +657,7 @@ static void metrics_put_pair(struct buffer *out, const char *label)
     buffer_append_char(out, '"');
 }
 
-/* `pair` is the label as metrics_put_pair has it. */
+/* Appends a Prometheus summary. `pair` is the label as formatted by metrics_put_pair. */
 static void metrics_put_summary(struct buffer *out, const char *name, const char *pair,
                                 struct metrics_entry *entry, const struct metrics_sum *sum)
 {
@@ -667,8 +679,8 @@ static void metrics_put_summary(struct buffer *out, const char *name, const char
     buffer_printf(out, "%s_count%s%s%s %" PRIu64 "\n", name, open, pair, close, sum->count);
 }
 
-/* `first`: no entry of this name was written yet. Those with other labels share its HELP and TYPE.
- */
+/* Appends one metric in Prometheus format. Metrics that differ only in their label share the HELP
+ * and TYPE lines, so these are written only if `first` is set. */
 static void metrics_put_exposed(const struct metrics *metrics, struct metrics_entry *entry,
                                 bool first, struct buffer *out)
 {
@@ -708,7 +720,8 @@ static void metrics_put_exposed(const struct metrics *metrics, struct metrics_en
     buffer_deinit(&pair);
 }
 
-/* What Prometheus's own clients tell of any process, without our prefix. */
+/* Appends the standard process metrics of Prometheus client libraries. Their names have no
+ * prefix. */
 static void metrics_put_process(double started_s, struct buffer *out)
 {
     struct usage usage;

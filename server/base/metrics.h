@@ -1,13 +1,13 @@
 #ifndef SERVER_BASE_METRICS_H
 #define SERVER_BASE_METRICS_H
 
-/* The metrics registry: counters, gauges and samples under Consul's names, kept per interval of ten
- * seconds as Consul's in-memory sink keeps them, and in total since the start for Prometheus. What
- * there is, and what it means, stands in metrics_table.h and in docs/reference/metrics.md.
+/* The metrics registry holds counters, gauges and samples under Consul's names. Values are
+ * aggregated per ten-second interval, like in Consul's in-memory sink, and also as running totals
+ * for Prometheus. metrics_table.h and docs/reference/metrics.md list the metrics.
  *
- * Counting takes no lock: metrics_count, metrics_gauge, metrics_sample and metrics_time are relaxed
- * atomics and may be called from any thread; an event may be counted in the interval after its own.
- * All else belongs to the loop. All functions accept a NULL registry and do nothing then. */
+ * The recording functions use relaxed atomics instead of a lock and may be called from any thread.
+ * An event near the end of an interval may be counted in the next one. All other functions must run
+ * on the event loop. Every function accepts a NULL registry and then records nothing. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -16,10 +16,10 @@
 #include "kv/buffer.h"
 
 enum {
-    METRICS_INTERVAL_MS = 10 * 1000, /* how long counters and samples are gathered */
-    METRICS_MAX = 1024,              /* metrics of the table and those added at run time */
-    METRICS_NAME_BYTES_MAX = 128,    /* of one metric's name */
-    METRICS_FILTERS_MAX = 64,        /* entries of telemetry.prefix_filter */
+    METRICS_INTERVAL_MS = 10 * 1000, /* length of an aggregation interval */
+    METRICS_MAX = 1024,           /* maximum number of metrics, including those added at run time */
+    METRICS_NAME_BYTES_MAX = 128, /* maximum length of a metric name */
+    METRICS_FILTERS_MAX = 64,     /* maximum number of entries in telemetry.prefix_filter */
 };
 
 enum metric_kind { METRIC_COUNTER, METRIC_GAUGE, METRIC_SAMPLE };
@@ -28,70 +28,82 @@ enum metric {
 #define METRIC(number, kind, name, label, help) METRIC_##number,
 #include "server/base/metrics_table.h"
 #undef METRIC
-    METRICS_FIXED /* how many there are */
+    METRICS_FIXED /* the number of metrics in metrics_table.h */
 };
 
 struct metrics;
 
-/* telemetry.*; texts are borrowed for the call. */
+/* The telemetry settings. metrics_new copies the strings. */
 struct metrics_options {
-    const char *prefix;   /* telemetry.metrics_prefix, "consul" */
-    const char *node;     /* value of the label "node" */
-    const char *hostname; /* stands before the names of gauges; NULL: nothing does */
-    bool filter_default;  /* telemetry.filter_default: whether names that no filter matches are kept
-                           */
-    /* telemetry.prefix_filter: "+name" keeps, "-name" drops what begins so; the longest counts. */
+    const char *prefix;   /* telemetry.metrics_prefix, such as "consul" */
+    const char *node;     /* the value of the "node" label */
+    const char *hostname; /* inserted before the name of each gauge, unless NULL */
+    /* telemetry.filter_default: whether to report metrics that match no filter */
+    bool filter_default;
+    /* telemetry.prefix_filter: "+prefix" allows and "-prefix" blocks the metrics whose names start
+     * with the prefix. The longest match wins. */
     const char *const *filters;
     size_t filter_count;
 };
 
-/* `now_ms` is monotonic and begins the first interval. Returns 0 or -1 (no memory). */
+/* Creates a registry with the metrics of metrics_table.h. The first interval starts at the
+ * monotonic time `now_ms`. The caller frees `*out` with metrics_free. Returns 0, or -1 when out of
+ * memory. */
 int metrics_new(const struct metrics_options *options, uint64_t now_ms, struct metrics **out);
+/* Frees the registry. No other thread may still be using it. */
 void metrics_free(struct metrics *metrics);
 
-/* Adds a metric that the table does not have (one for each HTTP endpoint, say). `name` and `label`
- * are as in the table, and copied; `help` must stay. Returns its number for the functions below, or
- * -1 (METRICS_MAX, no memory, name too long), which they ignore. */
+/* Adds a metric at run time, for example one per HTTP endpoint. `name` and `label` have the same
+ * form as in metrics_table.h and are copied. `help` must outlive the registry. Returns the metric's
+ * number. Returns -1, which the recording functions ignore, if the registry is full, the name is
+ * too long or memory runs out. */
 int metrics_add(struct metrics *metrics, enum metric_kind kind, const char *name, const char *label,
                 const char *help);
 
-/* --- counting: any thread --- */
+/* --- Recording (any thread) --- */
 
+/* Adds `by` to a counter. */
 void metrics_count(struct metrics *metrics, int metric, uint64_t by);
+/* Sets a gauge to `value`. */
 void metrics_gauge(struct metrics *metrics, int metric, double value);
-/* This server does not know the value any more (it has stopped leading, say): the gauge is not
- * shown until it is set again. */
+/* Hides a gauge until it is set again. Use it when the value is no longer known, for example after
+ * this server loses leadership. */
 void metrics_gauge_end(struct metrics *metrics, int metric);
+/* Records one observation of a sample metric. */
 void metrics_sample(struct metrics *metrics, int metric, double value);
-/* The same sample several times. */
+/* Records `count` observations of the same value. */
 void metrics_samples(struct metrics *metrics, int metric, double value, uint64_t count);
-/* A sample in milliseconds, as Consul's timers. */
+/* Records a duration given in nanoseconds. It is stored in milliseconds, like Consul's timers. */
 void metrics_time_ns(struct metrics *metrics, int metric, uint64_t ns);
-/* A counter that another module keeps in total since the start: counts what came since the last
- * call. Loop only. */
+/* Updates a counter from a running total that another module maintains, by adding the increase
+ * since the last call. Unlike the other recording functions, it must run on the event loop. */
 void metrics_count_total(struct metrics *metrics, int metric, uint64_t total);
 
-/* --- reading: loop --- */
+/* --- Intervals and output (event loop only). A failed allocation sets `out->failed`. --- */
 
-/* Whether the interval's time is over. */
+/* Returns whether the current interval has ended at the monotonic time `now_ms`. */
 bool metrics_is_due(const struct metrics *metrics, uint64_t now_ms);
-/* Closes the interval when its time is over; called by a timer. */
+/* Starts a new interval if the current one has ended. A timer calls this. `now_ms` is monotonic
+ * time and `wall_s` is Unix time. */
 void metrics_turn(struct metrics *metrics, uint64_t now_ms, int64_t wall_s);
 
-/* Consul's JSON of the last complete interval (the current one while it is the first). Gauges are
- * shown while their value is known, counters and samples when they occurred. */
+/* Appends the last complete interval in Consul's JSON format, or the current interval if none is
+ * complete yet. It includes the gauges that have a value, and the counters and samples that had
+ * events. */
 void metrics_put_json(struct metrics *metrics, struct buffer *out);
-/* The text format of Prometheus 0.0.4: totals since the start; samples are summaries in
- * milliseconds whose quantiles are of the last ten to twenty seconds. */
+/* Appends running totals in the Prometheus text format 0.0.4. Samples become summaries whose
+ * quantiles cover the last ten to twenty seconds. */
 void metrics_put_prometheus(struct metrics *metrics, struct buffer *out);
 
-/* The last complete interval as lines of statsd: a sample is its mean, with the rate that tells how
- * many there were. `tags` NULL: a label's value ends the name; else DogStatsD's form, with these
- * ("a:b,c:d", or "") and the label as tags. */
+/* Appends the last complete interval as statsd lines. A sample is sent as its mean, with a sample
+ * rate that conveys the number of events.
+ *
+ * If `tags` is NULL, a label's value is appended to the metric name. Otherwise the DogStatsD format
+ * is used, and the label is added to `tags` ("a:b,c:d" or ""). */
 void metrics_put_statsd(struct metrics *metrics, const char *tags, struct buffer *out);
 
-/* For tests: a counter's or sample's number of events since the start; a gauge's value, NAN while
- * it is not known. */
+/* Returns the total number of events of a counter or sample, or the value of a gauge (NAN if it has
+ * none). It is intended for tests. */
 double metrics_value(struct metrics *metrics, int metric);
 
 #endif

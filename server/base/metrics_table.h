@@ -1,10 +1,10 @@
-/* All metrics with a number, by name: METRIC(number, kind, name, label, help). metrics.h makes the
- * numbers of it, metrics.c the registry, tests/check_docs.py the table of
- * docs/reference/metrics.md.
+/* The table of built-in metrics, sorted by name. Each row is METRIC(number, kind, name, label,
+ * help). metrics.h builds an enum from the table, metrics.c builds the registry, and
+ * tests/check_docs.py builds the table in docs/reference/metrics.md.
  *
- * `name` is without prefix, and Consul's wherever it has one of this meaning. `label` is "" for
- * none, "node" for this server's name, or a pair such as "op=set". Samples are in milliseconds
- * unless the help says otherwise. */
+ * `name` excludes the prefix, and is Consul's name if Consul has an equivalent metric. `label` is
+ * "" for no label, "node" for this server's name, or a pair such as "op=set". Samples are in
+ * milliseconds unless the help text says otherwise. */
 
 METRIC(AGENT_TLS_CERT_EXPIRY, GAUGE, "agent.tls.cert.expiry", "",
        "Seconds until this agent's certificate, or its authority, expires")

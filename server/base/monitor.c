@@ -1,3 +1,5 @@
+/* Queues log events from any thread and delivers them to monitor clients on the event loop. */
+
 #include "server/base/monitor.h"
 
 #include <assert.h>
@@ -11,13 +13,14 @@ struct monitor {
     uv_async_t async;
     struct monitor_client clients; /* list head */
     size_t count;
-    /* The next fields are used by any thread, under the lock. */
+    /* Any thread may use the next fields while it holds `lock`. */
     pthread_mutex_t lock;
-    struct buffer pending; /* events, as monitor_put_event writes them */
+    struct buffer pending; /* queued events, encoded by monitor_put_event */
     uint64_t dropped;
 };
 
-/* The module and the text with their NULs, so that they can be used in place. */
+/* Encodes an event. The module and the text include their NULs, so that the decoder can use them in
+ * place. */
 static void monitor_put_event(struct buffer *out, const struct log_event *event)
 {
     buffer_put_u8(out, (uint8_t)event->level);
@@ -37,7 +40,7 @@ static void monitor_put_event(struct buffer *out, const struct log_event *event)
     }
 }
 
-/* Borrows the reader's bytes, and `fields`. */
+/* Decodes an event. The event points into the reader's bytes and into `fields`. */
 static void monitor_take_event(struct reader *reader, struct log_event *event,
                                struct log_field fields[LOG_FIELDS_MAX])
 {
@@ -56,16 +59,16 @@ static void monitor_take_event(struct reader *reader, struct log_event *event,
         fields[i].value.size = reader_u32(reader);
         fields[i].number = reader_u8(reader) != 0;
     }
-    assert(!reader->failed); /* We wrote it. */
+    assert(!reader->failed); /* monitor_put_event wrote these bytes. */
 }
 
-/* Any thread. */
+/* Queues an event and wakes the event loop. Any thread may call this. */
 static void monitor_tap(void *context, const struct log_event *event)
 {
     struct monitor *monitor = context;
     struct buffer *pending = &monitor->pending;
 
-    (void)pthread_mutex_lock(&monitor->lock); /* fails for recursion only */
+    (void)pthread_mutex_lock(&monitor->lock); /* This fails only on recursive locking. */
     const size_t before = pending->size;
 
     monitor_put_event(pending, event);
@@ -75,10 +78,11 @@ static void monitor_tap(void *context, const struct log_event *event)
         monitor->dropped++;
     }
     (void)pthread_mutex_unlock(&monitor->lock);
-    (void)uv_async_send(&monitor->async); /* fails for closing handles only */
+    (void)uv_async_send(&monitor->async); /* This fails only for a closing handle. */
 }
 
-/* Asks the log for events from the lowest level that a client wants. */
+/* Subscribes to log events at the lowest level that any client wants, or unsubscribes if there are
+ * no clients. */
 static void monitor_set_tap(struct monitor *monitor)
 {
     enum log_level level = LOG_ERROR;
@@ -150,7 +154,7 @@ int monitor_new(uv_loop_t *loop, struct monitor **out)
         free(monitor);
         return rc;
     }
-    (void)pthread_mutex_init(&monitor->lock, NULL); /* cannot fail on Linux */
+    (void)pthread_mutex_init(&monitor->lock, NULL); /* This cannot fail on Linux. */
     monitor->async.data = monitor;
     uv_unref((uv_handle_t *)&monitor->async);
     *out = monitor;
@@ -171,7 +175,7 @@ void monitor_free(struct monitor *monitor)
     if (monitor == NULL) {
         return;
     }
-    monitor_on_async(&monitor->async); /* Tells the clients what was logged last. */
+    monitor_on_async(&monitor->async); /* Deliver the events that are still queued. */
     while (monitor->clients.next != &monitor->clients) {
         struct monitor_client *client = monitor->clients.next;
 

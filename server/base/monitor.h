@@ -1,8 +1,8 @@
 #ifndef SERVER_BASE_MONITOR_H
 #define SERVER_BASE_MONITOR_H
 
-/* Passes the log on to clients that follow it (/v1/agent/monitor): takes events from all threads,
- * and calls the clients on the loop. While more is logged than the loop can pass on, events are
+/* Streams the log to the clients of /v1/agent/monitor. Events are collected from all threads and
+ * delivered on the event loop. If they arrive faster than the loop can deliver them, the excess is
  * dropped and counted. */
 
 #include <stdbool.h>
@@ -13,31 +13,38 @@
 #include "server/base/log.h"
 
 enum {
+    /* The maximum number of clients that can stream the log at once. */
     MONITOR_CLIENTS_MAX = 64,
-    MONITOR_PENDING_BYTES_MAX = 1024 * 1024, /* logged, and not yet passed on */
+    MONITOR_PENDING_BYTES_MAX = 1024 * 1024, /* maximum size of the queue of undelivered events */
 };
 
 struct monitor;
 
-/* Embedded in whoever follows. The callbacks come on the loop and may remove the client. */
+/* A subscriber, embedded in the caller's own struct. The callbacks run on the event loop and may
+ * remove the client. */
 struct monitor_client {
-    enum log_level level; /* events below it are not passed on */
+    enum log_level level; /* the lowest level to deliver */
     void (*on_event)(struct monitor_client *client, const struct log_event *event);
     void (*on_dropped)(struct monitor_client *client, uint64_t count);
     void (*on_close)(
-        struct monitor_client *client); /* the server stops; the client is removed already */
+        struct monitor_client *client); /* Called at shutdown, after the client has been removed. */
     struct monitor_client *next, *previous;
     bool added;
 };
 
-int monitor_new(uv_loop_t *loop, struct monitor **out); /* 0 or a negative code of libuv */
-/* Tells the clients and ends. The memory goes when libuv has closed its handle. NULL is accepted.
- */
+/* Creates a monitor on `loop`. The caller frees `*out` with monitor_free. Returns 0 or a negative
+ * libuv error code. */
+int monitor_new(uv_loop_t *loop, struct monitor **out);
+/* Delivers the queued events, then removes each client and calls its on_close. The memory is freed
+ * later, when libuv has closed the handle. Accepts NULL. */
 void monitor_free(struct monitor *monitor);
 
-/* False: there are MONITOR_CLIENTS_MAX already. */
+/* Subscribes `client`, which must stay valid until it is removed. Returns false if there are
+ * already MONITOR_CLIENTS_MAX clients. */
 bool monitor_add(struct monitor *monitor, struct monitor_client *client);
+/* Unsubscribes `client` without calling on_close. Does nothing if it is not subscribed. */
 void monitor_remove(struct monitor *monitor, struct monitor_client *client);
+/* Returns the number of subscribed clients, or 0 if `monitor` is NULL. */
 size_t monitor_count(const struct monitor *monitor);
 
 #endif

@@ -1,3 +1,5 @@
+/* Reads MessagePack without allocating memory, and writes it into buffers. */
+
 #include "server/base/pack.h"
 
 #include <assert.h>
@@ -27,19 +29,45 @@ void pack_raw(msgpack_packer *packer, struct slice bytes)
     msgpack_pack_v4raw_body(packer, bytes.data, bytes.size);
 }
 
-/* What the first bytes 0xc0 to 0xdf mean, and how many bytes of number follow them. */
+/* For each first byte from 0xc0 to 0xdf, the kind of value and the size of the number or length
+ * that follows. */
 static const struct {
     uint8_t kind;
     uint8_t number_bytes;
 } pack_forms[32] = {
-    {PACK_NIL, 0},    {0, 0},           {PACK_BOOL, 0},   {PACK_BOOL, 0},   /* c0 */
-    {PACK_RAW, 1},    {PACK_RAW, 2},    {PACK_RAW, 4},    {PACK_OTHER, 1},  /* c4 */
-    {PACK_OTHER, 2},  {PACK_OTHER, 4},  {PACK_REAL, 4},   {PACK_REAL, 8},   /* c8 */
-    {PACK_NUMBER, 1}, {PACK_NUMBER, 2}, {PACK_NUMBER, 4}, {PACK_NUMBER, 8}, /* cc: unsigned */
-    {PACK_NUMBER, 1}, {PACK_NUMBER, 2}, {PACK_NUMBER, 4}, {PACK_NUMBER, 8}, /* d0: signed */
-    {PACK_OTHER, 0},  {PACK_OTHER, 0},  {PACK_OTHER, 0},  {PACK_OTHER, 0},  /* d4: 1 to 8 bytes */
-    {PACK_OTHER, 0},  {PACK_RAW, 1},    {PACK_RAW, 2},    {PACK_RAW, 4},    /* d8 */
-    {PACK_LIST, 2},   {PACK_LIST, 4},   {PACK_MAP, 2},    {PACK_MAP, 4},    /* dc */
+    {PACK_NIL, 0},
+    {0, 0},
+    {PACK_BOOL, 0},
+    {PACK_BOOL, 0}, /* c0 */
+    {PACK_RAW, 1},
+    {PACK_RAW, 2},
+    {PACK_RAW, 4},
+    {PACK_OTHER, 1}, /* c4 */
+    {PACK_OTHER, 2},
+    {PACK_OTHER, 4},
+    {PACK_REAL, 4},
+    {PACK_REAL, 8}, /* c8 */
+    {PACK_NUMBER, 1},
+    {PACK_NUMBER, 2},
+    {PACK_NUMBER, 4},
+    {PACK_NUMBER, 8}, /* cc: unsigned */
+    {PACK_NUMBER, 1},
+    {PACK_NUMBER, 2},
+    {PACK_NUMBER, 4},
+    {PACK_NUMBER, 8}, /* d0: signed */
+    /* d4: extensions of 1 to 8 bytes */
+    {PACK_OTHER, 0},
+    {PACK_OTHER, 0},
+    {PACK_OTHER, 0},
+    {PACK_OTHER, 0},
+    {PACK_OTHER, 0},
+    {PACK_RAW, 1},
+    {PACK_RAW, 2},
+    {PACK_RAW, 4}, /* d8 */
+    {PACK_LIST, 2},
+    {PACK_LIST, 4},
+    {PACK_MAP, 2},
+    {PACK_MAP, 4}, /* dc */
 };
 
 static uint64_t read_big_endian(struct reader *reader, size_t size)
@@ -63,7 +91,7 @@ static double real_from(uint64_t bits, size_t size)
     return size == sizeof(single) ? (double)single : real;
 }
 
-/* The values whose first byte is none of 0xc0 to 0xdf: they have their number in it. */
+/* Decodes a first byte outside 0xc0 to 0xdf. Such a byte contains the number or length itself. */
 static struct pack_value small_value(uint8_t first)
 {
     if (first >= 0xe0) {
@@ -100,7 +128,8 @@ bool pack_read(struct reader *reader, struct pack_value *value)
             assert(size > 0);
             value->number = (uint64_t)((int64_t)(value->number << unused) >> unused);
         } else if (value->kind == PACK_OTHER) {
-            /* A type byte, then 1 << 0 to 1 << 4 bytes, or as many as the number says. */
+            /* Skip an extension, which is a type byte followed by data. The data is 1, 2, 4, 8 or
+             * 16 bytes for the fixed forms, and has an explicit length otherwise. */
             (void)reader_bytes(
                 reader, 1 + (size == 0 ? (size_t)1 << (first - 0xd4) : (size_t)value->number));
         }

@@ -1,10 +1,10 @@
 #ifndef SERVER_BASE_PACK_H
 #define SERVER_BASE_PACK_H
 
-/* MessagePack as Consul speaks it. Writing is the library's (msgpack.h), into our buffers and with
- * the old form of texts. Reading is our own: the library reserves memory for as many elements as a
- * list announces, so that five bytes from a stranger can cost gigabytes. Here nothing is reserved;
- * values are taken from the input one after the other. */
+/* MessagePack as Consul uses it. Writing uses the msgpack library with the old raw string format.
+ * Reading does not use the library, because it allocates memory for as many elements as an array
+ * header announces, so five untrusted bytes could cost gigabytes. The reader here takes one value
+ * at a time and allocates nothing. */
 
 #include <msgpack.h>
 #include <stdbool.h>
@@ -14,20 +14,21 @@
 #include "kv/buffer.h"
 #include "kv/slice.h"
 
-/* A packer that appends to `out`; errors stick in out->failed. */
+/* Returns a packer that appends to `out`. A failed allocation sets `out->failed`. */
 msgpack_packer pack_into(struct buffer *out);
-/* Text or bytes in the old raw form, which all versions read. A slice without data is nil. */
+/* Writes text or bytes in the old raw format, which every Consul version reads. Writes nil if
+ * `bytes.data` is NULL. */
 void pack_raw(msgpack_packer *packer, struct slice bytes);
 
 enum pack_kind {
     PACK_NIL = 1,
-    PACK_BOOL,   /* number: 0 or 1 */
-    PACK_NUMBER, /* number; a negative one has its sign extended */
-    PACK_REAL,   /* real */
-    PACK_RAW,    /* bytes: text or bytes, old form or new */
-    PACK_LIST,   /* number: how many values follow */
-    PACK_MAP,    /* number: how many pairs of values follow */
-    PACK_OTHER,  /* an extension: nothing that Consul uses */
+    PACK_BOOL,   /* `number` is 0 or 1. */
+    PACK_NUMBER, /* `number` is the value, sign-extended if negative. */
+    PACK_REAL,   /* `real` is the value. */
+    PACK_RAW,    /* `bytes` is a string or binary value, in the old or new format. */
+    PACK_LIST,   /* `number` values follow. */
+    PACK_MAP,    /* `number` key-value pairs follow. */
+    PACK_OTHER,  /* an extension type, which Consul does not use */
 };
 
 struct pack_value {
@@ -37,29 +38,37 @@ struct pack_value {
     struct slice bytes; /* borrowed from the input */
 };
 
-/* Reads a value, of lists and maps only the head. False, and reader->failed is set, if the input
- * ends before the value does. */
+/* Reads one value, or only the header of a list or map. If the input is truncated or invalid, sets
+ * `reader->failed` and returns false. */
 bool pack_read(struct reader *reader, struct pack_value *value);
-/* Reads a text or bytes; empty for nil; anything else fails. */
+/* Reads a string or binary value and returns it, borrowed from the input. Nil gives an empty slice.
+ * Any other kind sets `reader->failed`. */
 struct slice pack_read_raw(struct reader *reader);
-/* Reads the head of a list (PACK_LIST) or map; returns the count, 0 for nil; anything else fails.
- * Nothing is reserved for the count: end loops when reader->failed. */
+/* Reads the header of a list or map, as selected by `kind`, and returns the element count. Nil
+ * gives 0. Any other kind sets `reader->failed`. The count is untrusted, so a loop over the
+ * elements must stop when `reader->failed` is set. */
 uint64_t pack_read_head(struct reader *reader, enum pack_kind kind);
-/* Passes over `*values` values with all that is in them, and counts them down: on short input, what
- * is left can be read when more has come, from where the reader stands then. */
+/* Skips `*values` values, including their nested values, and returns true if all were skipped. If
+ * the input ends early, `*values` and `reader` record the progress, so the call can be repeated
+ * when more input arrives. */
 bool pack_skip(struct reader *reader, uint64_t *values);
-/* Passes over one value and returns its bytes, still encoded. */
+/* Skips one value and returns its encoded bytes, borrowed from the input. Sets `reader->failed` if
+ * the value is incomplete or invalid. */
 struct slice pack_read_encoded(struct reader *reader);
 
-/* --- by name. `path` leads through maps of an encoded value: "DirEnt.Key"; "": the value itself
- * --- */
+/* --- Lookup by name. `path` is a dotted list of keys in nested maps, such as "DirEnt.Key". An
+ * empty path selects the value itself. --- */
 
-/* That value, still encoded and borrowed; nil if it is missing. */
+/* Returns the encoded value at `path`, borrowed from `value`. Returns an encoded nil if it is
+ * missing. */
 struct slice pack_find(struct slice value, const char *path);
-/* Its text, and its number or truth; empty and 0 for any other kind. */
+/* Returns the string at `path`, borrowed from `value`. The result is empty if the value is missing
+ * or has another kind. */
 struct slice pack_text(struct slice value, const char *path);
+/* Returns the integer or boolean at `path`, or 0 if the value is missing or has another kind. */
 uint64_t pack_number(struct slice value, const char *path);
-/* Appends a text, which is never nil: the name of a member, say. */
+/* Appends the C string `text` in the raw format, for example as a map key. An empty string is not
+ * written as nil. */
 void pack_put_text(struct buffer *out, const char *text);
 
 #endif

@@ -1,3 +1,5 @@
+/* Reads random bytes from the kernel with getrandom(2). */
+
 #include "server/base/random.h"
 
 #include <assert.h>
@@ -14,7 +16,7 @@ void random_bytes(void *out, size_t size)
         if (count < 0 && errno == EINTR) {
             continue;
         }
-        assert(count > 0); /* The kernel's generator cannot fail once it is there. */
+        assert(count > 0); /* getrandom cannot fail on a kernel that supports it. */
         at += count;
         size -= (size_t)count;
     }

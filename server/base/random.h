@@ -1,15 +1,17 @@
 #ifndef SERVER_BASE_RANDOM_H
 #define SERVER_BASE_RANDOM_H
 
-/* Random numbers that nobody can guess, from the kernel's generator. From any thread. */
+/* Cryptographically secure random numbers from the kernel. Any thread may call these functions. */
 
 #include <stddef.h>
 
 #include "kv/uuid.h"
 
-/* Fills `out` with `size` random bytes. Cannot fail; may wait early in the machine's boot. */
+/* Fills `out` with `size` random bytes. It cannot fail, but may block early in the machine's
+ * boot. */
 void random_bytes(void *out, size_t size);
-/* A new identifier: 128 random bits, without version 4's fixed ones, as Consul's are. */
+/* Returns a new random UUID. As in Consul, all 128 bits are random, without the fixed bits of a
+ * version 4 UUID. */
 struct uuid random_uuid(void);
 
 #endif

@@ -1,3 +1,5 @@
+/* Implements a token bucket rate limiter. */
+
 #include "server/base/rate.h"
 
 #define NS_PER_S 1e9
@@ -7,7 +9,7 @@ bool rate_take(struct rate_bucket *bucket, const struct rate *rate, uint64_t now
     const double burst = (double)rate->burst;
 
     if (!rate->limited) {
-        bucket->at_ns = 0; /* Full, should there be a limit again. */
+        bucket->at_ns = 0; /* The bucket starts full if a limit is set later. */
         return true;
     }
     if (bucket->at_ns == 0) {

@@ -1,31 +1,32 @@
 #ifndef SERVER_BASE_RATE_H
 #define SERVER_BASE_RATE_H
 
-/* How often something may happen, counted with a token bucket: it holds `burst` tokens, fills at
- * `per_second`, and each event takes one. */
+/* A token bucket rate limiter. The bucket holds up to `burst` tokens and gains `per_second` tokens
+ * each second. Each event takes one token. */
 
 #include <stdbool.h>
 #include <stdint.h>
 
 struct rate {
     bool limited;
-    double per_second; /* not negative */
+    double per_second; /* must not be negative */
     uint32_t burst;
 };
 
-/* Zeroed to begin with: full. */
+/* The state of one bucket. A zeroed bucket is full. */
 struct rate_bucket {
     double tokens;
-    uint64_t at_ns; /* when it held them, by a steady clock; 0: never used */
+    uint64_t at_ns; /* monotonic time when `tokens` was updated; 0 if the bucket is unused */
 };
 
-/* Takes a token. False: there is none, the event exceeds the rate. */
+/* Takes a token at the monotonic time `now_ns`. Returns false if none is available, which means
+ * that the event exceeds the rate. Always succeeds if `rate->limited` is false. */
 bool rate_take(struct rate_bucket *bucket, const struct rate *rate, uint64_t now_ns);
 
-/* Puts back the token of an event that did not happen after all. */
+/* Returns a token to the bucket, for an event that did not happen after all. */
 static inline void rate_refund(struct rate_bucket *bucket)
 {
-    bucket->tokens += 1; /* rate_take cuts what is too much. */
+    bucket->tokens += 1; /* The next rate_take caps the tokens at `burst`. */
 }
 
 #endif

@@ -1,17 +1,20 @@
 #ifndef SERVER_BASE_RUNE_H
 #define SERVER_BASE_RUNE_H
 
-/* UTF-8, one character after the other, as strict as Go's decoder: no overlong forms, no
- * surrogates, nothing above U+10FFFF. Pure; in line, since every byte of a request comes by. */
+/* Decodes and encodes single UTF-8 characters. Like Go's decoder, it rejects overlong forms,
+ * surrogates and values above U+10FFFF. The functions are inline because they run for every byte of
+ * a request. */
 
 #include "kv/slice.h"
 
 enum {
-    RUNE_BAD = 0xfffd, /* stands for a byte that is part of no character */
+    RUNE_BAD = 0xfffd, /* the replacement character, returned for an invalid byte */
+    /* The highest Unicode code point. */
     RUNE_MAX = 0x10ffff,
 };
 
-/* Length of the well-formed character that begins at text[at], which is inside; 0 if none does. */
+/* Returns the length in bytes of the character at text[at], or 0 if it is not valid UTF-8. `at`
+ * must be less than `text.size`. */
 static inline size_t rune_size(struct slice text, size_t at)
 {
     const unsigned char *bytes = (const unsigned char *)text.data + at;
@@ -32,7 +35,7 @@ static inline size_t rune_size(struct slice text, size_t at)
             return 0;
         }
     }
-    /* Overlong forms, surrogates, and what lies above U+10FFFF. */
+    /* Reject overlong forms, surrogates and values above U+10FFFF. */
     if ((first == 0xe0 && bytes[1] < 0xa0) || (first == 0xf0 && bytes[1] < 0x90) ||
         (first == 0xed && bytes[1] > 0x9f) || (first == 0xf4 && bytes[1] > 0x8f)) {
         return 0;
@@ -40,10 +43,11 @@ static inline size_t rune_size(struct slice text, size_t at)
     return size;
 }
 
-/* The character at text[*at]; moves behind it. RUNE_BAD, and one byte, where none begins. */
+/* Returns the character at text[*at] and advances `*at` past it. For invalid UTF-8, returns
+ * RUNE_BAD and advances by one byte. */
 static inline uint32_t rune_next(struct slice text, size_t *at)
 {
-    static const unsigned char first_bits[] = {0, 0x7f, 0x1f, 0x0f, 0x07}; /* by the size */
+    static const unsigned char first_bits[] = {0, 0x7f, 0x1f, 0x0f, 0x07}; /* indexed by size */
     const unsigned char *bytes = (const unsigned char *)text.data + *at;
     const size_t size = rune_size(text, *at);
 
@@ -58,7 +62,8 @@ static inline uint32_t rune_next(struct slice text, size_t *at)
     return rune;
 }
 
-/* Writes a character's bytes; returns how many: 1 to 4. */
+/* Writes the UTF-8 encoding of `rune` to `out` and returns its length, 1 to 4 bytes. The code point
+ * is not validated. */
 static inline size_t rune_encode(uint32_t rune, char out[4])
 {
     if (rune < 0x80) {

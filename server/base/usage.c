@@ -1,3 +1,5 @@
+/* Reads the resource usage of this process from /proc and from system calls. */
+
 #include "server/base/usage.h"
 
 #include <dirent.h>
@@ -6,7 +8,7 @@
 #include <sys/resource.h>
 #include <unistd.h>
 
-/* Entries of a folder, without "." and "..". */
+/* Counts the entries of a directory, excluding "." and "..". */
 static double usage_count(const char *folder)
 {
     DIR *dir = opendir(folder);
@@ -16,7 +18,7 @@ static double usage_count(const char *folder)
         count++;
     }
     if (dir != NULL) {
-        (void)closedir(dir); /* Only read from. */
+        (void)closedir(dir); /* The directory was only read. */
     }
     return count > 2 ? (double)(count - 2) : 0;
 }
@@ -39,10 +41,10 @@ void usage_read(struct usage *out)
         if (fscanf(file, "%lu %lu", &pages, &resident_pages) != 2) {
             pages = resident_pages = 0;
         }
-        (void)fclose(file); /* Only read from. */
+        (void)fclose(file); /* The file was only read. */
     }
     *out = (struct usage){
-        .open_fds = usage_count("/proc/self/fd") - 1, /* not the one that reads the folder */
+        .open_fds = usage_count("/proc/self/fd") - 1, /* excludes usage_count's own descriptor */
         .max_fds = usage_limit(RLIMIT_NOFILE),
         .threads = usage_count("/proc/self/task"),
         .resident_bytes = (double)resident_pages * page_bytes,

@@ -1,17 +1,18 @@
 #ifndef SERVER_BASE_USAGE_H
 #define SERVER_BASE_USAGE_H
 
-/* What this process uses of the machine, and may use. */
+/* The resource usage and resource limits of this process. */
 
 struct usage {
-    double cpu_seconds; /* user and system, since the start */
+    double cpu_seconds; /* user plus system time since the process started */
     double open_fds, max_fds;
     double threads;
     double resident_bytes;
-    double virtual_bytes, virtual_bytes_max; /* without a limit: 2^64 */
+    double virtual_bytes, virtual_bytes_max; /* The maximum is 2^64 if there is no limit. */
 };
 
-/* Reads /proc/self. What cannot be read is 0. */
+/* Fills `*out` with the current usage and limits. It cannot fail, but a value that cannot be read
+ * is 0 (-1 for `open_fds`). */
 void usage_read(struct usage *out);
 
 #endif

@@ -1,10 +1,14 @@
 #ifndef SERVER_BASE_VERSION_H
 #define SERVER_BASE_VERSION_H
 
+/* The version numbers of Proconsul, of its data format and of the Consul release that it
+ * emulates. */
+
 #define PROCONSUL_VERSION "0.3.0"
-/* Goes up with a version that writes what earlier ones cannot read. */
+/* Increment this when a release writes data that earlier releases cannot read. */
 #define PROCONSUL_FORMAT 3
-/* The Consul whose behaviour we answer with; clients branch on it. */
+/* The Consul version that Proconsul emulates and reports. Clients choose their behaviour based on
+ * it. */
 #define PROCONSUL_CONSUL_VERSION "1.8.7"
 
 #endif

@@ -1,3 +1,5 @@
+/* Reads the wall clock, and formats and parses RFC 3339 timestamps. */
+
 #include "server/base/wall.h"
 
 #include <stdio.h>
@@ -7,7 +9,7 @@ uint64_t wall_now_ms(void)
 {
     struct timespec now = {0};
 
-    (void)clock_gettime(CLOCK_REALTIME, &now); /* This clock is always there. */
+    (void)clock_gettime(CLOCK_REALTIME, &now); /* This cannot fail for this clock. */
     return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
 }
 
@@ -16,7 +18,8 @@ const char *wall_format(uint64_t ms, char out[WALL_TEXT_BYTES])
     const time_t seconds = (time_t)(ms / 1000);
     struct tm parts = {0};
 
-    (void)gmtime_r(&seconds, &parts); /* The year of 64 bits of milliseconds fits an int. */
+    /* This cannot fail, because the year always fits in an int. */
+    (void)gmtime_r(&seconds, &parts);
     const size_t size = strftime(out, WALL_TEXT_BYTES, "%Y-%m-%dT%H:%M:%S", &parts);
 
     (void)snprintf(out + size, WALL_TEXT_BYTES - size, ".%03uZ", (unsigned)(ms % 1000));

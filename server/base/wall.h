@@ -1,7 +1,7 @@
 #ifndef SERVER_BASE_WALL_H
 #define SERVER_BASE_WALL_H
 
-/* The wall clock, in milliseconds since 1970, and its texts (RFC 3339). */
+/* Wall-clock time in milliseconds since the Unix epoch, and its RFC 3339 text form. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -10,11 +10,13 @@
 
 enum { WALL_TEXT_BYTES = 40 };
 
+/* Returns the current wall-clock time, which can jump. It cannot fail. */
 uint64_t wall_now_ms(void);
-/* "2026-01-31T12:00:00.123Z". Returns `out`. */
+/* Formats `ms` in UTC, as in "2026-01-31T12:00:00.123Z". Returns `out`. */
 const char *wall_format(uint64_t ms, char out[WALL_TEXT_BYTES]);
-/* With any fraction and zone. Go's zero time is 0, other times before 1970 are 1. False: the text
- * is no time. */
+/* Parses an RFC 3339 timestamp with any UTC offset and an optional fraction. Go's zero time gives
+ * 0, and any other time up to the epoch gives 1. Returns false if the text is not a valid
+ * timestamp. */
 bool wall_parse(struct slice text, uint64_t *ms);
 
 #endif

@@ -30,13 +30,13 @@ const char *raft_strerror(int code)
     case RAFT_EBUSY:
         return "too many requests are waiting";
     case RAFT_EINVAL:
-        return "malformed or contradictory input";
+        return "invalid or inconsistent input";
     case RAFT_ETRANSFER:
-        return "leadership is being handed over";
+        return "a leadership transfer is in progress";
     case RAFT_ECHANGE:
-        return "another change of the configuration is under way";
+        return "another Raft configuration change is in progress";
     case RAFT_ESTALE:
-        return "the snapshot is not wanted any more";
+        return "the snapshot is no longer needed";
     }
     return "unknown error";
 }

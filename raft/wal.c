@@ -20,21 +20,21 @@ const char *wal_strerror(int code)
     case WAL_ENOMEM:
         return "out of memory";
     case WAL_EIO:
-        return "input/output error on the log";
+        return "I/O error on the Raft log";
     case WAL_ECORRUPT:
-        return "the log is damaged";
+        return "the Raft log is corrupt";
     case WAL_ELOCKED:
-        return "another process uses the log";
+        return "the Raft log is in use by another process";
     case WAL_EFORMAT:
-        return "the log was written by a newer version";
+        return "the Raft log was written by a newer version of Proconsul";
     case WAL_ENOTFOUND:
-        return "no such entry in the log";
+        return "no such entry in the Raft log";
     case WAL_EINVAL:
         return "the write is too large or malformed";
     case WAL_EAGAIN:
-        return "no descriptor or memory to read the log for now";
+        return "out of file descriptors or memory while reading the Raft log";
     }
-    return "unknown error of the log";
+    return "unknown Raft log error";
 }
 
 /* --- opening and closing --- */
@@ -102,18 +102,18 @@ static int wal_open_dir(struct wal *wal, char *message)
 
     wal->dir_fd = files->dir_open(files->host, wal->dir_name);
     if (wal->dir_fd < 0) {
-        return wal_error(message, WAL_EIO, "%s: cannot open or create: %s", wal->dir_name,
-                         strerror(-wal->dir_fd));
+        return wal_error(message, WAL_EIO, "%s: failed to open or create the directory: %s",
+                         wal->dir_name, strerror(-wal->dir_fd));
     }
     wal->lock_fd = files->lock(files->host, wal->dir_fd, "lock");
     if (wal->lock_fd == -EWOULDBLOCK) {
-        return wal_error(message, WAL_ELOCKED,
-                         "%s: another process uses this log; two servers must not share a data "
-                         "directory",
-                         wal->dir_name);
+        return wal_error(
+            message, WAL_ELOCKED,
+            "%s: the log is in use by another process; two servers must not share a data directory",
+            wal->dir_name);
     }
     if (wal->lock_fd < 0) {
-        return wal_error(message, WAL_EIO, "%s/lock: cannot lock: %s", wal->dir_name,
+        return wal_error(message, WAL_EIO, "%s/lock: failed to lock the file: %s", wal->dir_name,
                          strerror(-wal->lock_fd));
     }
     return WAL_OK;
@@ -133,7 +133,7 @@ static int wal_open_configurations(struct wal *wal, const raft_index indexes[2],
         }
         if (raft_configuration_decode(entry.data, entry.size, &wal->configurations[i]) != 0) {
             return wal_error(message, WAL_ECORRUPT,
-                             "%s: entry %" PRIu64 " holds no readable configuration",
+                             "%s: entry %" PRIu64 " contains an invalid Raft configuration",
                              wal->options.dir, indexes[i]);
         }
         wal->configurations[i].index = indexes[i];
@@ -199,7 +199,7 @@ static int wal_open_thread(struct wal *wal, char *message)
     if (!wal->options.stepped) {
         int error = pthread_create(&wal->thread, NULL, wal_writer_run, wal);
         if (error != 0) {
-            return wal_error(message, WAL_ENOMEM, "cannot start the log's thread: %s",
+            return wal_error(message, WAL_ENOMEM, "failed to start the log writer thread: %s",
                              strerror(error));
         }
     }
@@ -219,7 +219,7 @@ int wal_open(const struct wal_options *options, struct wal **out, struct raft_st
     int rc = wal_init(wal, options);
     if (rc != WAL_OK) {
         free(wal);
-        return wal_error(message, rc, "out of memory for a lock");
+        return wal_error(message, rc, "out of memory while creating a mutex");
     }
     if (!wal->memory) {
         rc = wal_open_disk(wal, options->dir, message);
@@ -526,8 +526,9 @@ static int wal_read_bytes(struct wal *wal, const struct wal_segment *segment, ui
         if (wal->read_fd < 0) {
             const int error = -wal->read_fd;
             const bool passing = error == EMFILE || error == ENFILE || error == ENOMEM;
-            return wal_error(message, passing ? WAL_EAGAIN : WAL_EIO, "%s/%s: open: %s",
-                             wal->options.dir, name, strerror(error));
+            return wal_error(message, passing ? WAL_EAGAIN : WAL_EIO,
+                             "%s/%s: failed to open the segment: %s", wal->options.dir, name,
+                             strerror(error));
         }
         wal->read_id = segment->id;
     }
@@ -538,9 +539,9 @@ static int wal_read_bytes(struct wal *wal, const struct wal_segment *segment, ui
             continue;
         }
         if (got <= 0) {
-            return wal_error(message, WAL_EIO, "%s/%s: read at offset %" PRIu64 ": %s",
+            return wal_error(message, WAL_EIO, "%s/%s: read failed at offset %" PRIu64 ": %s",
                              wal->options.dir, name, offset,
-                             got == 0 ? "the file has become shorter" : strerror((int)-got));
+                             got == 0 ? "unexpected end of file" : strerror((int)-got));
         }
         done += (size_t)got;
     }
@@ -573,7 +574,7 @@ int wal_read_disk(struct wal *wal, raft_index index, struct raft_entry *out, cha
         record.type != WAL_RECORD_ENTRY || record.index != index || record.size != position.size) {
         return wal_error(message, WAL_ECORRUPT,
                          "%s/%016" PRIx64 ".wal: offset %" PRIu64 ": entry %" PRIu64
-                         " is damaged on disk",
+                         " is corrupt on disk",
                          wal->options.dir, place.id, offset, index);
     }
     *out = (struct raft_entry){
@@ -737,7 +738,8 @@ int wal_trim(struct wal *wal, raft_index index, char *message)
     assert(wal->magic == WAL_MAGIC);
     message[0] = '\0';
     if (!wal_collect(wal)) {
-        return wal_error(message, WAL_EIO, "the log has failed before");
+        return wal_error(message, WAL_EIO,
+                         "the Raft log is unusable after an earlier write failure");
     }
     if (index > wal->last + 1) {
         index = wal->last + 1;

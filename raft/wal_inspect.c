@@ -129,7 +129,7 @@ static void inspect_configuration(struct wal_inspect *inspect, const struct wal_
     struct raft_configuration configuration;
 
     if (raft_configuration_decode(bytes + WAL_RECORD_BYTES, record->size, &configuration) != 0) {
-        (void)fputs("             not readable as a configuration\n", inspect->out);
+        (void)fputs("             invalid Raft configuration\n", inspect->out);
         return;
     }
     for (size_t i = 0; i < configuration.count; i++) {
@@ -187,12 +187,12 @@ static void inspect_summary(struct wal_inspect *inspect, const struct wal *wal)
 {
     if (wal->cut_bytes > 0) {
         (void)fprintf(inspect->out,
-                      "torn tail: %" PRIu64 " bytes of a batch that was never acknowledged; a "
-                      "server cuts them off when it starts\n",
+                      "torn tail: %" PRIu64 " bytes of an incomplete write that was never "
+                      "acknowledged; the server discards them at startup\n",
                       wal->cut_bytes);
     }
     (void)fprintf(inspect->out,
-                  "log is sound: segments=%" PRIu64 " first=%" PRIu64 " last=%" PRIu64
+                  "log is valid: segments=%" PRIu64 " first=%" PRIu64 " last=%" PRIu64
                   " prev-term=%" PRIu64 " last-term=%" PRIu64 " term=%" PRIu64 " vote=%016" PRIx64
                   " entries-written=%" PRIu64 "\n",
                   inspect->segments, wal->first, wal->last, wal->prev_term, wal->writer.last_term,
@@ -228,17 +228,18 @@ int wal_inspect(const struct wal_inspect_options *options, FILE *out, char *mess
     message[0] = '\0';
     int rc = wal_init(&wal, &wal_options);
     if (rc != WAL_OK) {
-        return wal_error(message, rc, "out of memory for a lock");
+        return wal_error(message, rc, "out of memory while creating a mutex");
     }
     wal.read_only = true;
     wal.observer = &observer;
     wal.dir_fd = files.dir_open(files.host, options->dir);
     if (wal.dir_fd < 0) {
         rc = wal_error(message, wal.dir_fd == -ENOENT ? WAL_ENOTFOUND : WAL_EIO,
-                       "%s: cannot open: %s", options->dir, strerror(-wal.dir_fd));
+                       "%s: failed to open the directory: %s", options->dir, strerror(-wal.dir_fd));
     } else {
         if (inspect_in_use(wal.dir_fd)) {
-            (void)fputs("a server is using this log: what it writes meanwhile may be seen torn\n",
+            (void)fputs("a running server is using this log; a write in progress may be reported "
+                        "as a torn tail\n",
                         out);
         }
         rc = wal_recover(&wal, configurations, message);

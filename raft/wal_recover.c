@@ -20,8 +20,8 @@ enum {
 static const raft_index wal_index_max = UINT64_MAX / 4;
 static const raft_term wal_term_max = UINT64_MAX / 4;
 
-static const char wal_advice[] =
-    "acknowledged entries may be lost here: restore the file, or rejoin this server empty";
+static const char wal_advice[] = "acknowledged entries may be lost: restore the file, or rejoin "
+                                 "this server with an empty data_dir";
 
 /* One segment under the eye. */
 struct wal_scan {
@@ -55,8 +55,8 @@ static int wal_scan_corrupt(const struct wal_scan *scan, uint64_t offset, const 
 
 static int wal_scan_errno(const struct wal_scan *scan, int error, const char *what)
 {
-    return wal_error(scan->message, WAL_EIO, "%s/%s: %s: %s", scan->wal->options.dir, scan->name,
-                     what, strerror(error));
+    return wal_error(scan->message, WAL_EIO, "%s/%s: failed to %s: %s", scan->wal->options.dir,
+                     scan->name, what, strerror(error));
 }
 
 /* --- the directory --- */
@@ -106,7 +106,8 @@ static int wal_ids_list(struct wal *wal, struct wal_ids *out, char *message)
     int error = wal->files->dir_list(wal->files->host, wal->dir_fd, wal_ids_on_name, &ids);
 
     if (error != 0) {
-        rc = wal_error(message, WAL_EIO, "%s: cannot list: %s", wal->options.dir, strerror(-error));
+        rc = wal_error(message, WAL_EIO, "%s: failed to list the directory: %s", wal->options.dir,
+                       strerror(-error));
     } else if (ids.out_of_memory) {
         rc = wal_error(message, WAL_ENOMEM, "out of memory");
     }
@@ -145,7 +146,7 @@ static int wal_scan_read(struct wal_scan *scan)
             return wal_scan_errno(scan, (int)-got, "read");
         }
         if (got == 0) {
-            return wal_scan_errno(scan, EIO, "the file shrinks while it is read");
+            return wal_scan_errno(scan, EIO, "read (unexpected end of file)");
         }
         if (memcmp(part, wal_zeros, (size_t)got) != 0) {
             memcpy(scan->bytes + done, part, (size_t)got);
@@ -172,7 +173,7 @@ static int wal_scan_load(struct wal_scan *scan, uint64_t id, bool sync)
         return wal_scan_errno(scan, -error, "stat");
     }
     if (scan->size > (uint64_t)WAL_SEGMENT_BYTES_MAX + WAL_WRITE_BYTES_MAX) {
-        return wal_scan_corrupt(scan, 0, "larger than any segment");
+        return wal_scan_corrupt(scan, 0, "the file exceeds the maximum segment size");
     }
     if (sync && !scan->wal->read_only) {
         /* What a process that was killed had written but not synced must be on disk before anyone
@@ -187,7 +188,7 @@ static int wal_scan_load(struct wal_scan *scan, uint64_t id, bool sync)
     scan->bytes = calloc(1, scan->size == 0 ? 1 : scan->size);
     if (scan->bytes == NULL) {
         return wal_error(scan->message, WAL_ENOMEM,
-                         "out of memory to read a segment of %" PRIu64 " bytes", scan->size);
+                         "out of memory while reading a segment of %" PRIu64 " bytes", scan->size);
     }
     return wal_scan_read(scan);
 }
@@ -228,11 +229,11 @@ static int wal_scan_entry(struct wal_scan *scan, const struct wal_record *record
     size_t capacity = 0;
 
     if (record->index != writer->next || record->index > wal_index_max) {
-        return wal_scan_corrupt(scan, at, "an entry out of order");
+        return wal_scan_corrupt(scan, at, "an entry is out of order");
     }
     if (record->term < writer->last_term || record->term == 0 || record->term > wal_term_max ||
         record->entry_type == 0) {
-        return wal_scan_corrupt(scan, at, "an entry with an impossible term or type");
+        return wal_scan_corrupt(scan, at, "an entry has an invalid term or type");
     }
     if (wal_positions_grow(segment, 1, &grown, &capacity) != WAL_OK) {
         return wal_error(scan->message, WAL_ENOMEM, "out of memory for the log's index");
@@ -264,10 +265,10 @@ static int wal_scan_truncate(struct wal_scan *scan, const struct wal_record *rec
     raft_index from = record->index;
 
     if (from == 0 || from > wal->writer.next || record->term > wal_term_max) {
-        return wal_scan_corrupt(scan, at, "a truncation beyond the log's end");
+        return wal_scan_corrupt(scan, at, "a truncation record points beyond the end of the log");
     }
     if (from > wal->first && wal_runs_term_at(wal, from - 1) != record->term) {
-        return wal_scan_corrupt(scan, at, "a truncation that names another term");
+        return wal_scan_corrupt(scan, at, "a truncation record has the wrong term");
     }
     wal_segments_truncate(&wal->shared.segments, from);
     wal_runs_truncate(wal, from);
@@ -292,7 +293,7 @@ static int wal_scan_reset(struct wal_scan *scan, const struct wal_record *record
 
     if (record->index == 0 || record->index > wal_index_max || record->term == 0 ||
         record->term > wal_term_max) {
-        return wal_scan_corrupt(scan, at, "a new beginning at an impossible index or term");
+        return wal_scan_corrupt(scan, at, "a reset record has an invalid index or term");
     }
     wal_segments_reset(&wal->shared.segments, record->index + 1);
     wal->run_count = 0;
@@ -323,7 +324,7 @@ static int wal_scan_apply(struct wal_scan *scan, uint64_t from, uint64_t to)
             break;
         case WAL_RECORD_HARD_STATE:
             if (record.term < writer->term || record.term > wal_term_max) {
-                rc = wal_scan_corrupt(scan, at, "a term that goes back, or an impossible one");
+                rc = wal_scan_corrupt(scan, at, "the stored term decreases or is invalid");
             }
             writer->term = record.term;
             writer->vote = record.index;
@@ -336,7 +337,7 @@ static int wal_scan_apply(struct wal_scan *scan, uint64_t from, uint64_t to)
             break;
         case WAL_RECORD_COMMIT:
             if (record.index != writer->next - 1 || record.term != at - from) {
-                rc = wal_scan_corrupt(scan, at, "a commit mark that does not fit its batch");
+                rc = wal_scan_corrupt(scan, at, "a commit mark does not match its batch");
             }
             break;
         case WAL_RECORD_SEAL:
@@ -404,22 +405,24 @@ static int wal_scan_header(struct wal_scan *scan, uint64_t id)
     scan->header = header;
     if (rc == WAL_EFORMAT) {
         return wal_error(scan->message, rc,
-                         "%s/%s: written in a newer format than version %d; start the newer "
-                         "program again",
+                         "%s/%s: written in a newer format than version %d; run the newer version "
+                         "of Proconsul that wrote it",
                          wal->options.dir, scan->name, WAL_FORMAT_VERSION);
     }
     if (rc != WAL_OK) {
-        return wal_scan_corrupt(scan, 0, "the segment's header is damaged");
+        return wal_scan_corrupt(scan, 0, "the segment header is corrupt");
     }
     if (scan->header.id != id) {
-        return wal_scan_corrupt(scan, 16, "the segment is another one than its name says");
+        return wal_scan_corrupt(scan, 16,
+                                "the id in the segment header does not match the file name");
     }
     if (scan->size > scan->header.bytes) {
-        return wal_scan_corrupt(scan, scan->header.bytes, "bytes behind the segment's end");
+        return wal_scan_corrupt(scan, scan->header.bytes,
+                                "the file is longer than the segment header specifies");
     }
     if (scan->header.next > wal_index_max || scan->header.prev_term > wal_term_max ||
         scan->header.term > wal_term_max) {
-        return wal_scan_corrupt(scan, 32, "an impossible index or term");
+        return wal_scan_corrupt(scan, 32, "the segment header has an invalid index or term");
     }
     return WAL_OK;
 }
@@ -444,7 +447,7 @@ static int wal_scan_join(struct wal_scan *scan, bool first, const struct wal_sca
         header->prev_term != writer->last_term || header->term != writer->term ||
         header->vote != writer->vote) {
         return wal_scan_corrupt(before, before->damage,
-                                "the segment ends where its successor does not go on");
+                                "the end of the segment does not match the next segment's header");
     }
     return WAL_OK;
 }
@@ -505,7 +508,7 @@ static int wal_scan_cut(struct wal_scan *scan)
     if (error == 0 && changed) {
         error = files->fdatasync(files->host, scan->fd);
     }
-    return error == 0 ? WAL_OK : wal_scan_errno(scan, -error, "cut the torn tail");
+    return error == 0 ? WAL_OK : wal_scan_errno(scan, -error, "discard an incomplete write");
 }
 
 /* The last segment is where writing goes on. Takes over its file. */
@@ -514,17 +517,18 @@ static int wal_scan_resume(struct wal_scan *scan)
     struct wal_writer *writer = &scan->wal->writer;
 
     if (scan->sealed) {
-        return wal_error(scan->message, WAL_ECORRUPT,
-                         "%s/%s: offset %" PRIu64 ": the segment is sealed and its successor "
-                         "%016" PRIx64 ".wal is missing; %s",
-                         scan->wal->options.dir, scan->name, scan->end, scan->header.id + 1,
-                         wal_advice);
+        return wal_error(
+            scan->message, WAL_ECORRUPT,
+            "%s/%s: offset %" PRIu64 ": the segment is sealed, but the next segment %016" PRIx64
+            ".wal is missing; %s",
+            scan->wal->options.dir, scan->name, scan->end, scan->header.id + 1, wal_advice);
     }
     if (wal_scan_proof(scan)) {
-        return wal_scan_corrupt(scan, scan->damage, "a damaged record before the log's tail");
+        return wal_scan_corrupt(scan, scan->damage, "corrupt record before the end of the log");
     }
     if (scan->end + WAL_RECORD_BYTES > scan->header.bytes) {
-        return wal_scan_corrupt(scan, scan->end, "no room for a seal");
+        return wal_scan_corrupt(scan, scan->end,
+                                "the segment has no space left for its seal record");
     }
     int rc = wal_scan_cut(scan);
     if (rc != WAL_OK) {
@@ -544,8 +548,9 @@ static int wal_scan_resume(struct wal_scan *scan)
 static int wal_scan_seal_before(struct wal_scan *scan, struct wal_scan *before)
 {
     if (scan->batches > 0 || scan->sealed || wal_scan_proof(scan)) {
-        return wal_scan_corrupt(before, before->damage,
-                                "a damaged record before the log's tail (the seal is missing)");
+        return wal_scan_corrupt(
+            before, before->damage,
+            "corrupt record before the end of the log (the seal record is missing)");
     }
     int rc = wal_scan_cut(before);
     if (rc == WAL_OK) {
@@ -591,7 +596,7 @@ static int wal_scan_segment(struct wal_scan *scan, struct wal_scan *before, uint
         rc = wal_scan_seal_before(scan, before);
     }
     if (rc == WAL_OK && !last && !scan->sealed && position + 2 < count) {
-        rc = wal_scan_corrupt(scan, scan->damage, "a damaged record before the log's tail");
+        rc = wal_scan_corrupt(scan, scan->damage, "corrupt record before the end of the log");
     }
     if (rc == WAL_OK && last) {
         rc = wal_scan_resume(scan);
@@ -619,7 +624,7 @@ static int wal_recover_segments(struct wal *wal, const uint64_t *ids, size_t cou
         if (i > 0 && ids[i] != ids[i - 1] + 1) {
             rc = wal_error(message, WAL_ECORRUPT,
                            "%s/%s: offset %" PRIu64 ": the next segment %016" PRIx64
-                           ".wal is missing, though %016" PRIx64 ".wal is there; %s",
+                           ".wal is missing, although %016" PRIx64 ".wal exists; %s",
                            wal->options.dir, before->name, before->end, ids[i - 1] + 1, ids[i],
                            wal_advice);
         } else {
@@ -645,8 +650,8 @@ static int wal_recover_names(struct wal *wal, char *message)
     const int error = wal->read_only ? 0 : wal->files->dir_sync(wal->files->host, wal->dir_fd);
 
     return error == 0 ? WAL_OK
-                      : wal_error(message, WAL_EIO, "%s: cannot sync: %s", wal->options.dir,
-                                  strerror(-error));
+                      : wal_error(message, WAL_EIO, "%s: failed to sync the directory: %s",
+                                  wal->options.dir, strerror(-error));
 }
 
 int wal_recover(struct wal *wal, raft_index *configuration_indexes, char *message)
@@ -661,7 +666,7 @@ int wal_recover(struct wal *wal, raft_index *configuration_indexes, char *messag
         return rc;
     }
     if (ids.count == 0 && wal->read_only) {
-        rc = wal_error(message, WAL_ENOTFOUND, "%s: there is no segment", wal->options.dir);
+        rc = wal_error(message, WAL_ENOTFOUND, "%s: no log segments found", wal->options.dir);
     } else if (ids.count == 0) {
         rc = wal_writer_roll(wal, 0, message, &error);
     } else {

@@ -39,7 +39,7 @@ static uint64_t wal_now_us(const struct wal *wal)
 static int wal_writer_spare_make(struct wal *wal, uint64_t bytes, char *message, int *error)
 {
     const struct wal_files *files = wal->files;
-    const char *what = "delete the old";
+    const char *what = "delete the old spare file before creating";
     int fd = -1;
 
     *error = files->unlink(files->host, wal->dir_fd, wal_spare_name);
@@ -74,7 +74,7 @@ fail:
         files->close(files->host, fd); /* Nothing of value is in it. */
         (void)files->unlink(files->host, wal->dir_fd, wal_spare_name);
     }
-    return wal_error(message, WAL_EIO, "%s/%s: cannot %s a segment of %" PRIu64 " bytes: %s",
+    return wal_error(message, WAL_EIO, "%s/%s: failed to %s a segment of %" PRIu64 " bytes: %s",
                      wal->options.dir, wal_spare_name, what, bytes, strerror(-*error));
 }
 
@@ -99,7 +99,8 @@ int wal_writer_spare(struct wal *wal, uint64_t bytes, char *message, int *error)
         *error = files->fdatasync(files->host, writer->spare_fd);
     }
     if (*error != 0) {
-        return wal_error(message, WAL_EIO, "%s/%s: cannot enlarge to %" PRIu64 " bytes: %s",
+        return wal_error(message, WAL_EIO,
+                         "%s/%s: failed to extend the file to %" PRIu64 " bytes: %s",
                          wal->options.dir, wal_spare_name, bytes, strerror(-*error));
     }
     atomic_fetch_add(&wal->shared.disk_bytes, bytes - writer->spare_bytes);
@@ -124,8 +125,8 @@ int wal_writer_seal(struct wal *wal, int fd, struct wal_segment *segment, uint64
     }
     if (error != 0) {
         wal_segment_name(segment->id, name);
-        return wal_error(message, WAL_EIO, "%s/%s: cannot seal: %s", wal->options.dir, name,
-                         strerror(-error));
+        return wal_error(message, WAL_EIO, "%s/%s: failed to seal the segment: %s",
+                         wal->options.dir, name, strerror(-error));
     }
     return WAL_OK;
 }
@@ -142,8 +143,8 @@ static int wal_writer_settle(struct wal *wal, const struct wal_segment *segment,
     const int error = wal->files->fdatasync(wal->files->host, wal->writer.fd);
     if (error != 0) {
         wal_segment_name(segment->id, name);
-        return wal_error(message, WAL_EIO, "%s/%s: cannot sync: %s", wal->options.dir, name,
-                         strerror(-error));
+        return wal_error(message, WAL_EIO, "%s/%s: failed to sync the segment: %s",
+                         wal->options.dir, name, strerror(-error));
     }
     return WAL_OK;
 }
@@ -169,8 +170,8 @@ static int wal_writer_publish(struct wal *wal, const struct wal_header *header, 
         error = files->dir_sync(files->host, wal->dir_fd);
     }
     if (error != 0) {
-        return wal_error(message, WAL_EIO, "%s/%s: cannot begin the segment: %s", wal->options.dir,
-                         name, strerror(-error));
+        return wal_error(message, WAL_EIO, "%s/%s: failed to create the segment: %s",
+                         wal->options.dir, name, strerror(-error));
     }
     return WAL_OK;
 }
@@ -196,7 +197,7 @@ int wal_writer_roll(struct wal *wal, uint64_t bytes, char *message, int *error)
     };
     int rc_random = wal->files->random(wal->files->host, &header.salt, sizeof(header.salt));
     if (rc_random != 0) {
-        return wal_error(message, WAL_EIO, "no random number for a segment: %s",
+        return wal_error(message, WAL_EIO, "failed to generate a random salt for a new segment: %s",
                          strerror(-rc_random));
     }
     rc = old == NULL ? WAL_OK : wal_writer_settle(wal, old, message);
@@ -279,8 +280,9 @@ static int wal_writer_trim(struct wal *wal, bool *worked)
             error = files->dir_sync(files->host, wal->dir_fd);
         }
         if (error != 0) {
-            return wal_error(wal->writer.message, WAL_EIO, "%s/%s: cannot delete: %s",
-                             wal->options.dir, name, strerror(-error));
+            return wal_error(wal->writer.message, WAL_EIO,
+                             "%s/%s: failed to delete the segment: %s", wal->options.dir, name,
+                             strerror(-error));
         }
     }
     return WAL_OK;
@@ -406,8 +408,9 @@ static int wal_writer_put(struct wal *wal, const struct wal_batch *batch, uint8_
     int error = wal_write_all(wal->files, writer->fd, iov, count, writer->end);
     if (error != 0) {
         wal_segment_name(writer->segment->id, name);
-        int rc = wal_error(writer->message, WAL_EIO, "%s/%s: write at offset %" PRIu64 ": %s",
-                           wal->options.dir, name, writer->end, strerror(-error));
+        int rc =
+            wal_error(writer->message, WAL_EIO, "%s/%s: write failed at offset %" PRIu64 ": %s",
+                      wal->options.dir, name, writer->end, strerror(-error));
         return wal_is_full(error) ? WAL_FULL : rc;
     }
     if (batch->count == 0) {
@@ -418,10 +421,11 @@ static int wal_writer_put(struct wal *wal, const struct wal_batch *batch, uint8_
     writer->sync_us = wal_now_us(wal) - before_us;
     if (error != 0) {
         wal_segment_name(writer->segment->id, name);
-        return wal_error(writer->message, WAL_EIO,
-                         "%s/%s: sync failed at offset %" PRIu64 ": %s; what the page cache says "
-                         "cannot be trusted now, the process must stop",
-                         wal->options.dir, name, writer->end, strerror(-error));
+        return wal_error(
+            writer->message, WAL_EIO,
+            "%s/%s: sync failed at offset %" PRIu64
+            ": %s; the process must stop because the page cache can no longer be trusted",
+            wal->options.dir, name, writer->end, strerror(-error));
     }
     return WAL_OK;
 }
@@ -648,8 +652,8 @@ static int wal_writer_finish(struct wal *wal)
     }
     int error = wal->files->fdatasync(wal->files->host, wal->writer.fd);
     if (error != 0) {
-        return wal_error(wal->writer.message, WAL_EIO, "%s: last sync: %s", wal->options.dir,
-                         strerror(-error));
+        return wal_error(wal->writer.message, WAL_EIO, "%s: failed to sync the log at shutdown: %s",
+                         wal->options.dir, strerror(-error));
     }
     return WAL_OK;
 }

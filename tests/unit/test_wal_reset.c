@@ -381,7 +381,7 @@ static void test_inspecting_shows_every_record_and_changes_nothing(void **state)
         "reset index=90 term=4",
         "mark last=92",
         "torn tail: ",
-        "log is sound: segments=1 first=91 last=92 prev-term=4",
+        "log is valid: segments=1 first=91 last=92 prev-term=4",
     };
     for (size_t i = 0; i < sizeof(words) / sizeof(words[0]); i++) {
         if (strstr(text, words[i]) == NULL) {

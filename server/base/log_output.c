@@ -266,7 +266,8 @@ static unsigned log_count(const struct log_event *event)
 
 void log_output(const struct log_event *event)
 {
-    static const char note[] = "the line above repeats, and is left out for up to a minute";
+    static const char note[] =
+        "the previous message is repeating and will be suppressed for up to a minute";
 
     (void)pthread_mutex_lock(&log_lock);
     const unsigned count = sinks.open && event->level >= LOG_WARN ? log_count(event) : 1;

@@ -733,12 +733,12 @@ static void metrics_put_process(double started_s, struct buffer *out)
     } rows[] = {
         {"process_cpu_seconds_total", "counter", "Processor time used since the start, seconds",
          usage.cpu_seconds},
-        {"process_max_fds", "gauge", "File descriptors that may be open", usage.max_fds},
+        {"process_max_fds", "gauge", "Maximum number of open file descriptors", usage.max_fds},
         {"process_open_fds", "gauge", "Open file descriptors", usage.open_fds},
         {"process_resident_memory_bytes", "gauge", "Resident memory", usage.resident_bytes},
         {"process_start_time_seconds", "gauge", "When the process started, Unix time", started_s},
         {"process_virtual_memory_bytes", "gauge", "Virtual memory", usage.virtual_bytes},
-        {"process_virtual_memory_max_bytes", "gauge", "Virtual memory that may be used",
+        {"process_virtual_memory_max_bytes", "gauge", "Maximum virtual memory",
          usage.virtual_bytes_max},
     };
 

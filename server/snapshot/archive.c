@@ -63,7 +63,7 @@ int archive_file_open(const char *folder, int *fd, struct errmsg *err)
     *fd = size < 0 || (size_t)size >= sizeof(path) ? -1 : mkostemp(path, O_CLOEXEC);
     if (*fd < 0) {
         const int rc =
-            errmsg_set_errno(err, archive_code(errno), "cannot make a file in %s", folder);
+            errmsg_set_errno(err, archive_code(errno), "cannot create a file in %s", folder);
 
         return archive_say_full(rc, folder, err);
     }
@@ -98,7 +98,8 @@ static int scratch_open(struct scratch *scratch, const char *folder, struct errm
     scratch->dir = NULL;
     if (size < 0 || (size_t)size >= sizeof(scratch->path) || mkdtemp(scratch->path) == NULL) {
         scratch->path[0] = '\0';
-        return errmsg_set_errno(err, archive_code(errno), "cannot make a folder below %s", folder);
+        return errmsg_set_errno(err, archive_code(errno), "cannot create a directory in %s",
+                                folder);
     }
     return snapshot_dir_open(scratch->path, &scratch->dir, err);
 }
@@ -268,7 +269,7 @@ static int writer_state(struct archive_writer *writer, int64_t now_ms,
     while (rc == SNAPSHOT_OK && offset < file.bytes) {
         rc = snapshot_file_read(&file, offset, piece, sizeof(piece), &got, writer->err);
         if (rc == SNAPSHOT_OK && got == 0) {
-            rc = errmsg_set(writer->err, SNAPSHOT_EIO, "the snapshot's file ends early");
+            rc = errmsg_set(writer->err, SNAPSHOT_EIO, "the snapshot file is truncated");
         }
         if (rc == SNAPSHOT_OK) {
             sha256_add(&sha256, piece, got);
@@ -406,7 +407,7 @@ int archive_save(struct store *store, const struct raft_configuration *configura
         assert(scratch.dir != NULL);
         opened = openat(scratch.dir->fd, "archive", O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
         if (opened < 0) {
-            rc = errmsg_set_errno(err, archive_code(errno), "cannot make a file in %s",
+            rc = errmsg_set_errno(err, archive_code(errno), "cannot create a file in %s",
                                   scratch.path);
         }
     }
@@ -543,7 +544,7 @@ static int archive_member_begin(struct archive *archive)
     if (archive->left > limit[archive->member]) {
         return errmsg_set(archive->err, SNAPSHOT_ECORRUPT,
                           "failed to read snapshot file: %s is too large: %" PRIu64
-                          " bytes, at most %" PRIu64 " are taken",
+                          " bytes, the limit is %" PRIu64 " bytes",
                           name, archive->left, limit[archive->member]);
     }
     archive->seen[archive->member] = true;
@@ -605,7 +606,7 @@ static int archive_take(struct archive *archive, const uint8_t *data, size_t siz
     if (archive->ended) {
         archive->tail_bytes += size;
         if (rc == SNAPSHOT_OK && archive->tail_bytes > ARCHIVE_TAIL_BYTES_MAX) {
-            return archive_bad(archive->err, "too much follows the archive's end");
+            return archive_bad(archive->err, "too much data after the end of the archive");
         }
     }
     return rc;
@@ -748,7 +749,7 @@ static int archive_check_meta(struct archive *archive)
     if (root == NULL || !json_is_object(root)) {
         json_decref(root);
         return archive_bad(archive->err,
-                           "failed to decode snapshot metadata: meta.json is no JSON object");
+                           "failed to decode snapshot metadata: meta.json is not a JSON object");
     }
     /* For Proconsul's format, the header of state.bin overwrites these values later. */
     archive->reader.meta.index = (uint64_t)json_integer_value(json_object_get(root, "Index"));
@@ -842,9 +843,10 @@ int archive_open(int from, const char *folder, uint64_t state_bytes_max,
         assert(archive->scratch.dir != NULL);
         archive->fd = openat(archive->scratch.dir->fd, "state.bin",
                              O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-        rc = archive->fd >= 0 ? archive_fill(archive, from)
-                              : errmsg_set_errno(err, archive_code(errno),
-                                                 "cannot make a file in %s", archive->scratch.path);
+        rc = archive->fd >= 0
+                 ? archive_fill(archive, from)
+                 : errmsg_set_errno(err, archive_code(errno), "cannot create a file in %s",
+                                    archive->scratch.path);
     }
     scratch_remove_names(&archive->scratch);
     archive->err = NULL;

@@ -114,9 +114,9 @@ static int inspect_file(struct snapshot_dir *dir, const char *name, bool records
         snapshot_reader_close(&reader);
     }
     if (rc == SNAPSHOT_OK) {
-        (void)fprintf(out, "  sound: every checksum fits\n");
+        (void)fprintf(out, "  valid: all checksums match\n");
     } else {
-        (void)fprintf(out, "  NOT sound: %s\n", err->text);
+        (void)fprintf(out, "  INVALID: %s\n", err->text);
     }
     return rc;
 }
@@ -131,7 +131,7 @@ static int inspect_folder(struct snapshot_dir *dir, bool records, FILE *out, str
     }
     int rc = snapshot_dir_visit(dir, inspect_collect, files, err);
     if (rc == SNAPSHOT_OK && files->count == 0) {
-        rc = errmsg_set(err, SNAPSHOT_ENOTFOUND, "%s: no snapshot", dir->path);
+        rc = errmsg_set(err, SNAPSHOT_ENOTFOUND, "%s: no snapshot found", dir->path);
     }
     const size_t count = records && files->count > 1 ? 1 : files->count;
     for (size_t i = 0; i < count; i++) {

@@ -48,7 +48,7 @@ static int snapshot_dir_make(struct snapshot_dir *dir, struct errmsg *err)
         (void)close(fd); /* The descriptor was only used for the sync. */
     }
     return error == 0 ? SNAPSHOT_OK
-                      : snapshot_error_errno(err, error, dir, "..", "cannot sync the folder");
+                      : snapshot_error_errno(err, error, dir, "..", "cannot sync the directory");
 }
 
 static int snapshot_dir_new(const char *path, const struct snapshot_ops *ops, bool make,
@@ -82,7 +82,7 @@ static int snapshot_dir_new(const char *path, const struct snapshot_ops *ops, bo
          * Sync now, so that every file found from here on is durable. */
         const int error = dir->ops->dir_sync(dir->ops->host, dir->fd);
         if (error != 0) {
-            rc = snapshot_error_errno(err, error, dir, ".", "sync the folder");
+            rc = snapshot_error_errno(err, error, dir, ".", "cannot sync the directory");
         }
     }
     if (rc != SNAPSHOT_OK) {
@@ -237,7 +237,8 @@ int snapshot_dir_publish(struct snapshot_dir *dir, const char *from, const char 
         return snapshot_error_errno(err, error, dir, from, "rename");
     }
     error = dir->ops->dir_sync(dir->ops->host, dir->fd);
-    return error == 0 ? SNAPSHOT_OK : snapshot_error_errno(err, error, dir, to, "sync the folder");
+    return error == 0 ? SNAPSHOT_OK
+                      : snapshot_error_errno(err, error, dir, to, "cannot sync the directory");
 }
 
 /* --- Listing --- */
@@ -272,7 +273,8 @@ static int snapshot_list_visit(void *host, const char *name, struct errmsg *err)
         return errmsg_set(err, rc, "%s", reason.text);
     }
     if (rc != SNAPSHOT_OK) {
-        log_write(LOG_ERROR, SNAPSHOT_LOG, "snapshot passed over, and left there: %s", reason.text);
+        log_write(LOG_ERROR, SNAPSHOT_LOG,
+                  "skipping an unreadable snapshot and leaving it on disk: %s", reason.text);
         return SNAPSHOT_OK;
     }
     meta = reader.meta;
@@ -314,7 +316,7 @@ int snapshot_latest(struct snapshot_dir *dir, struct snapshot_meta *out, struct 
         return rc;
     }
     return count == 1 ? SNAPSHOT_OK
-                      : errmsg_set(err, SNAPSHOT_ENOTFOUND, "%s: no snapshot", dir->path);
+                      : errmsg_set(err, SNAPSHOT_ENOTFOUND, "%s: no snapshot found", dir->path);
 }
 
 /* --- Pruning --- */

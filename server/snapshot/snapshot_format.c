@@ -45,7 +45,7 @@ const char *snapshot_strerror(int code)
     case SNAPSHOT_EIO:
         return "input/output error on a snapshot";
     case SNAPSHOT_EFULL:
-        return "no space for the snapshot";
+        return "no disk space for the snapshot";
     case SNAPSHOT_ECORRUPT:
         return "the snapshot is damaged";
     case SNAPSHOT_EFORMAT:
@@ -53,11 +53,11 @@ const char *snapshot_strerror(int code)
     case SNAPSHOT_ENOTFOUND:
         return "no such snapshot";
     case SNAPSHOT_EINVAL:
-        return "the snapshot is beyond a limit, or a piece of it out of order";
+        return "the snapshot exceeds a limit, or a chunk arrived out of order";
     case SNAPSHOT_ECANCELLED:
-        return "the work on the snapshot was cancelled";
+        return "the snapshot operation was cancelled";
     }
-    return "unknown error of snapshots";
+    return "unknown snapshot error";
 }
 
 const struct snapshot_table *snapshot_table_find(uint16_t number)

@@ -35,7 +35,8 @@ static int snapshot_reader_bytes(const struct snapshot_reader *reader, uint64_t 
                               reader->dir->path, reader->name, offset, strerror((int)-got));
         }
         if (got == 0) {
-            return snapshot_reader_corrupt(reader, offset + done, "the file has become shorter");
+            return snapshot_reader_corrupt(reader, offset + done,
+                                           "the file was truncated while it was being read");
         }
         done += (size_t)got;
     }
@@ -70,14 +71,14 @@ static int snapshot_reader_head(struct snapshot_reader *reader, uint64_t file_by
      * elsewhere. */
     if (version > SNAPSHOT_FORMAT_VERSION) {
         return errmsg_set(reader->err, SNAPSHOT_EFORMAT,
-                          "%s/%s: written in format %u, newer than version %d; start the newer "
-                          "program again",
+                          "%s/%s: written in format %u, newer than the supported format %d; run "
+                          "the newer version of Proconsul",
                           reader->dir->path, reader->name, version, SNAPSHOT_FORMAT_VERSION);
     }
     if (version == 0 || size > RAFT_CONFIGURATION_BYTES_MAX ||
         file_bytes < (uint64_t)SNAPSHOT_HEAD_BYTES + size + SNAPSHOT_HEAD_END_BYTES +
                          SNAPSHOT_TRAILER_BYTES) {
-        return snapshot_reader_corrupt(reader, 8, "an impossible header");
+        return snapshot_reader_corrupt(reader, 8, "invalid header");
     }
     reader->meta.index = reader_u64(&head);
     reader->meta.term = reader_u64(&head);
@@ -92,7 +93,7 @@ static int snapshot_reader_header(struct snapshot_reader *reader, uint64_t file_
     size_t size = 0;
 
     if (file_bytes < SNAPSHOT_HEAD_BYTES) {
-        return snapshot_reader_corrupt(reader, 0, "too short for a header");
+        return snapshot_reader_corrupt(reader, 0, "the file is too short to contain a header");
     }
     int rc = snapshot_reader_bytes(reader, 0, bytes, SNAPSHOT_HEAD_BYTES);
     if (rc == SNAPSHOT_OK) {
@@ -115,7 +116,8 @@ static int snapshot_reader_header(struct snapshot_reader *reader, uint64_t file_
         configuration_index > reader->meta.index ||
         raft_configuration_decode(bytes + SNAPSHOT_HEAD_BYTES, size, &reader->meta.configuration) !=
             RAFT_OK) {
-        return snapshot_reader_corrupt(reader, 16, "an impossible index, term or configuration");
+        return snapshot_reader_corrupt(reader, 16,
+                                       "invalid index, term or configuration in the header");
     }
     reader->meta.configuration.index = configuration_index;
     reader->header_bytes = checked + SNAPSHOT_HEAD_END_BYTES;
@@ -138,7 +140,7 @@ static int snapshot_reader_trailer(struct snapshot_reader *reader, uint64_t file
     if (snapshot_trailer_decode(&reader->dir->crc32c, slice_from(bytes, sizeof(bytes)), &records,
                                 &claimed_bytes, &reader->meta.checksum) != SNAPSHOT_OK ||
         claimed_bytes != file_bytes) {
-        return snapshot_reader_corrupt(reader, offset, "the end is missing or damaged");
+        return snapshot_reader_corrupt(reader, offset, "the end of the file is missing or damaged");
     }
     reader->meta.bytes = file_bytes;
     return SNAPSHOT_OK;
@@ -163,7 +165,8 @@ int snapshot_reader_open(struct snapshot_reader *reader, struct snapshot_dir *di
     int rc = SNAPSHOT_OK;
     const int error = ops->size(ops->host, reader->fd, &bytes);
     if (error == -EINVAL || (error == 0 && bytes > SNAPSHOT_FILE_BYTES_MAX)) {
-        rc = snapshot_reader_corrupt(reader, 0, "not a file, or larger than any snapshot");
+        rc =
+            snapshot_reader_corrupt(reader, 0, "not a regular file, or too large to be a snapshot");
     } else if (error != 0) {
         rc = snapshot_error_errno(err, error, dir, name, "stat");
     }
@@ -207,11 +210,13 @@ static int snapshot_reader_end(struct snapshot_reader *reader)
     if (snapshot_trailer_decode(&reader->dir->crc32c, slice_from(bytes, sizeof(bytes)), &records,
                                 &file_bytes, &checksum) != SNAPSHOT_OK ||
         file_bytes != reader->meta.bytes) {
-        return snapshot_reader_corrupt(reader, reader->offset, "the end is missing or damaged");
+        return snapshot_reader_corrupt(reader, reader->offset,
+                                       "the end of the file is missing or damaged");
     }
     if (records != reader->records || checksum != reader->crc) {
-        return snapshot_reader_corrupt(reader, reader->offset,
-                                       "the end does not fit what is before it");
+        return snapshot_reader_corrupt(
+            reader, reader->offset,
+            "the file's checksum or record count does not match its content");
     }
     return SNAPSHOT_ENOTFOUND;
 }
@@ -227,7 +232,7 @@ static int snapshot_reader_block(struct snapshot_reader *reader)
         return snapshot_reader_end(reader);
     }
     if (end - reader->offset < sizeof(head)) {
-        return snapshot_reader_corrupt(reader, reader->offset, "a block is cut short");
+        return snapshot_reader_corrupt(reader, reader->offset, "truncated block");
     }
     int rc = snapshot_reader_bytes(reader, reader->offset, head, sizeof(head));
     if (rc != SNAPSHOT_OK) {
@@ -239,7 +244,7 @@ static int snapshot_reader_block(struct snapshot_reader *reader)
     const uint32_t count = reader_u32(&fields);
     const uint16_t number = reader_u16(&fields);
     if (size > SNAPSHOT_BLOCK_BYTES_MAX || size > end - reader->offset - sizeof(head)) {
-        return snapshot_reader_corrupt(reader, reader->offset, "a block of impossible size");
+        return snapshot_reader_corrupt(reader, reader->offset, "invalid block size");
     }
     buffer_clear(&reader->block);
     buffer_append(&reader->block, head, sizeof(head));
@@ -254,12 +259,13 @@ static int snapshot_reader_block(struct snapshot_reader *reader)
     reader->block.size += size;
     const char *bytes = reader->block.data;
     if (crc != crc32c_update(&reader->dir->crc32c, 0, bytes + 4, reader->block.size - 4)) {
-        return snapshot_reader_corrupt(reader, reader->offset, "a damaged block");
+        return snapshot_reader_corrupt(reader, reader->offset, "damaged block (checksum mismatch)");
     }
     const struct snapshot_table *table = snapshot_table_find(number);
     if (table == NULL || count == 0 || head[14] != 0 || head[15] != 0 ||
         (reader->table != NULL && number < reader->table->number)) {
-        return snapshot_reader_corrupt(reader, reader->offset, "a block that belongs nowhere");
+        return snapshot_reader_corrupt(reader, reader->offset,
+                                       "invalid block header, or block out of order");
     }
     if (table != reader->table) {
         buffer_clear(&reader->key);
@@ -294,7 +300,8 @@ int snapshot_reader_next(struct snapshot_reader *reader, const struct snapshot_t
     const bool first = reader->table != table_before;
     reader->left--;
     if (reader->at.failed || (reader->left == 0 && !reader_done(&reader->at))) {
-        return snapshot_reader_corrupt(reader, reader->offset, "a malformed block ends here");
+        return snapshot_reader_corrupt(reader, reader->offset,
+                                       "the block that ends here is malformed");
     }
     if (!first && slice_compare(found_key, buffer_slice(&reader->key)) <= 0) {
         return snapshot_reader_corrupt(reader, reader->offset,
@@ -340,7 +347,8 @@ static int snapshot_reader_open_meta(struct snapshot_reader *reader, struct snap
     if (rc == SNAPSHOT_OK &&
         (reader->meta.index != meta->index || reader->meta.term != meta->term ||
          reader->meta.bytes != meta->bytes || reader->meta.checksum != meta->checksum)) {
-        const int code = snapshot_reader_corrupt(reader, 0, "another snapshot than expected");
+        const int code =
+            snapshot_reader_corrupt(reader, 0, "the file is not the expected snapshot");
         snapshot_reader_close(reader);
         return code;
     }
@@ -393,7 +401,7 @@ static int snapshot_load_check_room(const struct snapshot_reader *reader, struct
     }
     return errmsg_set(reader->err, SNAPSHOT_EFULL,
                       "cannot load %s/%s into the state: it needs %" PRIu64
-                      " bytes, and there is room for %" PRIu64,
+                      " bytes of disk space, but the free space is %" PRIu64,
                       reader->dir->path, reader->name, needed_bytes, room_bytes);
 }
 

@@ -23,8 +23,8 @@ int snapshot_file_open(struct snapshot_dir *dir, const struct snapshot_meta *met
     }
     if (reader.meta.bytes != meta->bytes || reader.meta.checksum != meta->checksum) {
         snapshot_reader_close(&reader);
-        return errmsg_set(err, SNAPSHOT_ENOTFOUND, "%s/%s: replaced by another one", dir->path,
-                          name);
+        return errmsg_set(err, SNAPSHOT_ENOTFOUND,
+                          "%s/%s: the file was replaced by another snapshot", dir->path, name);
     }
     *out = (struct snapshot_file){.dir = dir, .fd = reader.fd, .bytes = reader.meta.bytes};
     reader.fd = -1; /* `out` now owns the descriptor. */
@@ -53,11 +53,13 @@ int snapshot_file_read(const struct snapshot_file *file, uint64_t offset, void *
             continue;
         }
         if (count < 0) {
-            return errmsg_set(err, SNAPSHOT_EIO, "read a snapshot at offset %" PRIu64 ": %s",
-                              offset, strerror((int)-count));
+            return errmsg_set(err, SNAPSHOT_EIO,
+                              "cannot read the snapshot at offset %" PRIu64 ": %s", offset,
+                              strerror((int)-count));
         }
         if (count == 0) {
-            return errmsg_set(err, SNAPSHOT_ECORRUPT, "a snapshot has become shorter");
+            return errmsg_set(err, SNAPSHOT_ECORRUPT,
+                              "the snapshot was truncated while it was being read");
         }
         done += (size_t)count;
     }
@@ -133,8 +135,9 @@ static int snapshot_receive_open(struct snapshot_receive *receive, struct errmsg
     }
     /* Preallocation must not change the file size, which records how much has been received. */
     error = ops->reserve(ops->host, receive->fd, receive->offer.bytes);
-    return error == 0 ? SNAPSHOT_OK
-                      : snapshot_error_errno(err, error, dir, receive->name, "reserve room");
+    return error == 0
+               ? SNAPSHOT_OK
+               : snapshot_error_errno(err, error, dir, receive->name, "cannot reserve disk space");
 }
 
 int snapshot_receive_begin(struct snapshot_dir *dir, const struct snapshot_meta *offer,
@@ -145,8 +148,8 @@ int snapshot_receive_begin(struct snapshot_dir *dir, const struct snapshot_meta 
     if (offer->index == 0 || offer->term == 0 || offer->bytes > SNAPSHOT_FILE_BYTES_MAX ||
         offer->bytes <= SNAPSHOT_HEAD_BYTES + SNAPSHOT_HEAD_END_BYTES + SNAPSHOT_TRAILER_BYTES) {
         return errmsg_set(err, SNAPSHOT_EINVAL,
-                          "impossible snapshot offered: term %" PRIu64 ", index %" PRIu64
-                          ", %" PRIu64 " bytes",
+                          "invalid snapshot offered: term %" PRIu64 ", index %" PRIu64 ", %" PRIu64
+                          " bytes",
                           offer->term, offer->index, offer->bytes);
     }
     struct snapshot_receive *receive = calloc(1, sizeof(*receive));
@@ -202,8 +205,8 @@ int snapshot_receive_chunk(struct snapshot_receive *receive, uint64_t offset, st
     if (bytes.size > SNAPSHOT_CHUNK_BYTES_MAX || offset > receive->offset ||
         bytes.size > receive->offer.bytes - offset) {
         return errmsg_set(err, SNAPSHOT_EINVAL,
-                          "a piece of a snapshot that does not fit: offset %" PRIu64
-                          ", %zu bytes; %" PRIu64 " of %" PRIu64 " are there",
+                          "unexpected snapshot chunk: offset %" PRIu64 ", %zu bytes; %" PRIu64
+                          " of %" PRIu64 " bytes received so far",
                           offset, bytes.size, receive->offset, receive->offer.bytes);
     }
     if (bytes.size <= receive->offset - offset) {

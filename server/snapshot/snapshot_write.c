@@ -65,7 +65,8 @@ int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
     }
     if (writer->meta.index == 0) {
         snapshot_writer_free(writer);
-        return errmsg_set(err, SNAPSHOT_EINVAL, "nothing was applied yet");
+        return errmsg_set(err, SNAPSHOT_EINVAL,
+                          "cannot take a snapshot: no log entry has been applied yet");
     }
     /* A newer configuration would tell a server that loads this snapshot about membership changes
      * that come later in the log. */
@@ -179,9 +180,10 @@ static int snapshot_writer_table(struct snapshot_writer *writer, const struct sn
     while (rc == SNAPSHOT_OK && store_rc == STORE_OK &&
            (store_rc = store_scan_next(&scan, &key, &value)) == STORE_OK) {
         if ((uint64_t)key.size + value.size > SNAPSHOT_RECORD_BYTES_MAX) {
-            rc = errmsg_set(writer->err, SNAPSHOT_EINVAL,
-                            "a record of table %s has %zu bytes, more than a snapshot takes",
-                            table->name, key.size + value.size);
+            rc = errmsg_set(
+                writer->err, SNAPSHOT_EINVAL,
+                "a record of table %s has %zu bytes, which exceeds the snapshot record limit",
+                table->name, key.size + value.size);
             break;
         }
         buffer_put_string(&writer->block, key);

@@ -589,7 +589,7 @@ def test_a_server_that_is_restarted_without_room_for_its_snapshot_starts(state):
             follower.start()
             wait_for("its word", lambda: follower.log().count(NO_ROOM) > told, 60)
             cluster.wait_leader(60)
-            assert "bytes, and there is room for" in follower.log()
+            assert "bytes of disk space, but the free space is" in follower.log()
             assert follower.get_json("/v1/agent/self?stale")["Stats"]["raft"]["state"] == "Follower"
             wait_for("its metric", lambda: gauge_of(follower, "state.full") == 1, 60)
             assert gauge_of(follower, "state.snapshot_waiting") > 30 * 500 * 1024

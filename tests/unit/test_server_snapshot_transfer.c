@@ -472,7 +472,7 @@ static void test_inspecting_tells_sound_from_damaged(void **state)
     check_says(text, "server 0000000000000009 non-voter\n");
     check_says(text, "    kv \"00000002\" size=");
     check_says(text, "  table kv records=5 bytes=");
-    check_says(text, "sound: every checksum fits");
+    check_says(text, "valid: all checksums match");
     free(text);
     free(inspect("4-90.snapshot", false, SNAPSHOT_OK));
     free(inspect("../4-90.snapshot", false, SNAPSHOT_EINVAL));
@@ -484,9 +484,9 @@ static void test_inspecting_tells_sound_from_damaged(void **state)
     snapshot_fill(fixture.store.store, 3, 5, false, 4, 91);
     check_snapshot(&fixture, take(&meta), SNAPSHOT_OK);
     text = inspect(NULL, false, SNAPSHOT_ECORRUPT);
-    check_says(text, "NOT sound: ");
+    check_says(text, "INVALID: ");
     check_says(text, "snapshot 4-91.snapshot");
-    check_says(text, "sound: every checksum fits");
+    check_says(text, "valid: all checksums match");
     free(text);
     free(bytes.data);
 }

@@ -1,3 +1,5 @@
+/* Loads the configuration: reads the files and flags, merges them and builds a struct config. */
+
 #include "server/config/config.h"
 
 #include <dirent.h>
@@ -13,16 +15,17 @@
 #include "server/base/json.h"
 #include "server/config/config_internal.h"
 
-/* What a configuration was read from, and what its strings live in. */
+/* The arguments and merged settings behind a configuration. They are used for reloads, and some of
+ * the configuration's strings point into them. */
 struct config_sources {
     int argc;
-    char **argv; /* copies */
+    char **argv; /* owned copies */
     struct config_settings settings;
 };
 
-enum { CONFIG_READ_BYTES = 65536 }; /* at a time */
+enum { CONFIG_READ_BYTES = 65536 }; /* bytes per read call */
 
-/* A source that cannot be read does not keep the others from being looked at. */
+/* Records a failure to read one source, so that the remaining sources can still be checked. */
 static void config_note(struct config_settings *settings, int rc, const struct errmsg *err)
 {
     if (rc != 0) {
@@ -31,7 +34,7 @@ static void config_note(struct config_settings *settings, int rc, const struct e
     }
 }
 
-/* Returns 0 if there is none, else -1 with the first. */
+/* Returns 0 if there are no problems. Otherwise copies the first one to `err` and returns -1. */
 static int config_first_problem(const struct buffer *problems, struct errmsg *err)
 {
     if (problems->size > 0) {
@@ -44,7 +47,7 @@ static int config_first_problem(const struct buffer *problems, struct errmsg *er
     return problems->failed ? errmsg_set(err, -1, "out of memory") : 0;
 }
 
-/* --- files --- */
+/* --- Files --- */
 
 static bool config_has_suffix(const char *name, const char *suffix)
 {
@@ -54,7 +57,7 @@ static bool config_has_suffix(const char *name, const char *suffix)
     return name_size >= suffix_size && strcmp(name + name_size - suffix_size, suffix) == 0;
 }
 
-/* Reads a whole file of bounded size into `text`. */
+/* Reads a whole file into `text`. Fails if the file exceeds CONFIG_FILE_BYTES_MAX. */
 static int config_read_text(const char *path, struct buffer *text, struct errmsg *err)
 {
     const int fd = open(path, O_RDONLY | O_CLOEXEC);
@@ -85,7 +88,7 @@ static int config_read_text(const char *path, struct buffer *text, struct errmsg
         rc = errmsg_set(err, -1, "config: %.300s is larger than %d bytes", path,
                         CONFIG_FILE_BYTES_MAX);
     }
-    (void)close(fd); /* only read from */
+    (void)close(fd); /* The file was only read. */
     return rc;
 }
 
@@ -106,7 +109,7 @@ static int config_read_file(struct config_settings *settings, const char *path, 
     return rc;
 }
 
-/* By bytes, whatever the locale. */
+/* Sorts file names bytewise, so that the order does not depend on the locale. */
 static int config_compare_names(const struct dirent **a, const struct dirent **b)
 {
     return strcmp((*a)->d_name, (*b)->d_name);
@@ -139,14 +142,14 @@ static int config_read_folder(struct config_settings *settings, const char *path
     return rc;
 }
 
-/* -config-file and -config-dir both take either. */
+/* Reads a file or a directory. Both -config-file and -config-dir accept either. */
 static int config_read_source(struct config_settings *settings, const char *path,
                               struct errmsg *err)
 {
     struct stat status;
 
     if (stat(path, &status) != 0) {
-        /* Go writes it in small letters. */
+        /* Go writes the ENOENT message in lower case. */
         return errmsg_set(err, -1, "config: Open failed on %.300s. open %.100s: %s", path, path,
                           errno == ENOENT ? "no such file or directory" : strerror(errno));
     }
@@ -154,7 +157,7 @@ static int config_read_source(struct config_settings *settings, const char *path
                                    : config_read_file(settings, path, err);
 }
 
-/* --- merging --- */
+/* --- Merging --- */
 
 static void config_merge_flags(struct config_settings *settings, json_t *values)
 {
@@ -168,11 +171,13 @@ static void config_merge_flags(struct config_settings *settings, json_t *values)
 
         config_note(settings, config_settings_set(settings, "flags", key, json_incref(value), &err),
                     &err);
-        (void)json_object_del(settings->origins, path); /* No file's value counts any more. */
+        /* The flag overrides any value from a file. */
+        (void)json_object_del(settings->origins, path);
     }
 }
 
-/* Consul's order: lists from flags, files in their order, single values from flags. */
+/* Merges the sources in Consul's order: list flags first, then the files in order, then -hcl
+ * fragments, then all other flags. */
 static void config_merge_sources(struct config_settings *settings, const struct config_flags *flags)
 {
     struct errmsg err;
@@ -253,7 +258,7 @@ struct config *config_examine(int argc, char **argv, bool opens_log, struct buff
                 &settings->skipped);
     config_warn("config keys without effect, docs/reference/configuration.md says why",
                 &settings->ignored);
-    if (!settings->incomplete) { /* Else it would miss what the file has. */
+    if (!settings->incomplete) { /* Keys of an unread file would be reported as missing. */
         config_build(settings, flags.dev, config);
     }
     config_flags_deinit(&flags);

@@ -1,5 +1,5 @@
-/* Addresses: checks, the templates of go-sockaddr that are common in Consul's configurations, and
- * this machine's private address. */
+/* Validates addresses, expands the go-sockaddr templates that are common in Consul configurations,
+ * and finds this machine's private address. */
 
 #include <arpa/inet.h>
 #include <ifaddrs.h>
@@ -12,7 +12,7 @@
 #include "kv/buffer.h"
 #include "server/config/config_internal.h"
 
-enum { CONFIG_TEMPLATES_MAX = 16 /* in one value */ };
+enum { CONFIG_TEMPLATES_MAX = 16 /* maximum number of templates in one value */ };
 
 bool config_is_ip(const char *text)
 {
@@ -29,7 +29,7 @@ bool config_is_any_ip(const char *text)
            (inet_pton(AF_INET6, text, &address) == 1 && IN6_IS_ADDR_UNSPECIFIED(&address));
 }
 
-/* RFC 1918 and RFC 6598, as Consul counts them. */
+/* Returns whether the address is private. Like Consul, this covers RFC 1918 and RFC 6598. */
 static bool config_is_private(struct in_addr address)
 {
     const uint32_t ip = ntohl(address.s_addr);
@@ -38,7 +38,8 @@ static bool config_is_private(struct in_addr address)
            (ip >> 22) == (100 << 2 | 1);
 }
 
-/* What else is nobody's address in the Internet (RFC 6890). */
+/* Returns whether the address is in another special-purpose range, and so is not public either (RFC
+ * 6890). */
 static bool config_is_special(struct in_addr address)
 {
     static const struct {
@@ -58,7 +59,7 @@ static bool config_is_special(struct in_addr address)
     return false;
 }
 
-/* The interface that packets to anywhere leave by; "" if there is none. */
+/* Finds the interface of the default route. `out` is empty if there is none. */
 static void config_default_interface(char out[IF_NAMESIZE])
 {
     FILE *routes = fopen("/proc/net/route", "re");
@@ -74,7 +75,7 @@ static void config_default_interface(char out[IF_NAMESIZE])
         }
     }
     if (routes != NULL) {
-        (void)fclose(routes); /* only read from */
+        (void)fclose(routes); /* The file was only read. */
     }
 }
 
@@ -103,8 +104,8 @@ static bool config_address_matches(const struct ifaddrs *entry, enum config_addr
     return false;
 }
 
-/* Counts the matching IPv4 addresses of this machine; the first goes to `out`, one of the interface
- * with the default route before all: not that of a bridge for containers. */
+/* Counts this machine's matching IPv4 addresses and writes the first one to `out`. An address on
+ * the default route's interface takes precedence, so that a container bridge is not chosen. */
 static size_t config_address_find(enum config_address_wanted wanted, const char *interface,
                                   char out[INET_ADDRSTRLEN])
 {
@@ -154,7 +155,7 @@ char *config_address_private(struct errmsg *err)
     return strdup(text);
 }
 
-/* The text between {{ and }}: looks up what it asks for. */
+/* Evaluates one template. `body` is the text between {{ and }}. */
 static int config_template_evaluate(const char *key, struct slice body, char out[INET_ADDRSTRLEN],
                                     struct errmsg *err)
 {

@@ -1,6 +1,7 @@
-/* Building: merged settings to a struct config, with defaults and checks. Messages are Consul's
- * where it has one. Strings of the result live in config->sources or are its own. Here: what has no
- * file of its own. */
+/* Turns the merged settings into a struct config, applying defaults and validating values. Error
+ * messages are Consul's where it has one. The strings in the result are either owned by it or point
+ * into config->sources. This file handles the settings that have no config_build_*.c file of their
+ * own. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -11,14 +12,17 @@
 #include "server/config/config_builder.h"
 
 enum {
+    /* The largest allowed performance.raft_multiplier. */
     CONFIG_RAFT_MULTIPLIER_MAX = 10,
-    CONFIG_REQUEST_BURST_S = 10, /* of limits.request_limits: seconds of a rate, at once */
-    CONFIG_KV_VALUE_BYTES_LIMIT = 32 * 1024 * 1024, /* of limits.kv_max_value_size */
-    CONFIG_CHECK_OUTPUT_BYTES_LIMIT = 64 * 1024,    /* of check_output_max_size */
-    CONFIG_BOOTSTRAP_EXPECT_MAX = 16,               /* as many as Raft takes */
+    /* limits.request_limits allows a burst of this many seconds' worth of requests */
+    CONFIG_REQUEST_BURST_S = 10,
+    CONFIG_KV_VALUE_BYTES_LIMIT = 32 * 1024 * 1024, /* largest allowed limits.kv_max_value_size */
+    CONFIG_CHECK_OUTPUT_BYTES_LIMIT = 64 * 1024,    /* largest allowed check_output_max_size */
+    /* largest allowed bootstrap_expect; Raft's limit on servers */
+    CONFIG_BOOTSTRAP_EXPECT_MAX = 16,
 };
 
-/* --- role --- */
+/* --- Server or client role --- */
 
 static void build_role(struct config_builder *builder)
 {
@@ -30,7 +34,7 @@ static void build_role(struct config_builder *builder)
 
     if (builder->dev) {
         config->bootstrap = true;
-        return; /* a server alone, whatever bootstrap_expect says */
+        return; /* -dev runs a single server and ignores bootstrap_expect. */
     }
     if (expect < 0) {
         builder_fail(builder,
@@ -53,7 +57,8 @@ static void build_role(struct config_builder *builder)
     config->bootstrap = config->bootstrap || expect == 1;
 }
 
-/* Everybody who reaches the HTTP port may then run programs here. */
+/* Warns if script checks are enabled without restrictive ACLs, because anyone who can reach the
+ * HTTP port can then run programs on this host. */
 static void build_script_warnings(const struct config_builder *builder)
 {
     if (builder->config->reloadable.script_checks && !builder->settings->quiet &&
@@ -64,7 +69,7 @@ static void build_script_warnings(const struct config_builder *builder)
     }
 }
 
-/* What Consul warns of, too. */
+/* Logs the same bootstrap warnings as Consul. */
 static void build_role_warnings(const struct config_builder *builder)
 {
     const struct config *config = builder->config;
@@ -86,7 +91,7 @@ static void build_role_warnings(const struct config_builder *builder)
     }
 }
 
-/* --- the rest --- */
+/* --- Other settings --- */
 
 static void build_log_level(struct config_builder *builder)
 {
@@ -141,17 +146,18 @@ static void build_autopilot(struct config_builder *builder)
         builder, "autopilot.server_stabilization_time", autopilot->server_stabilization_time_ns);
 }
 
-/* A negative rate is none, as in Consul. */
+/* Reads a rate limit. As in Consul, a negative rate means no limit. */
 static struct rate build_rate(const struct config_builder *builder, const char *path)
 {
     const json_t *value = builder_get(builder, path);
     const double per_second = value == NULL ? -1 : json_number_value(value);
 
-    /* A billion a second is none, either. */
+    /* A rate of a billion per second or more also means no limit. */
     return (struct rate){.limited = per_second >= 0 && per_second < 1e9, .per_second = per_second};
 }
 
-/* Seconds of its rate that a bucket of request_limits holds: Consul's. */
+/* Sets the burst size of a request limit to CONFIG_REQUEST_BURST_S seconds' worth of requests, as
+ * Consul does. */
 static void build_request_burst(struct rate *rate, bool used)
 {
     const double burst = (double)CONFIG_REQUEST_BURST_S * rate->per_second;
@@ -192,7 +198,7 @@ static void build_limits(struct config_builder *builder)
                                                     CONFIG_RAFT_MULTIPLIER_MAX);
     config->rpc_hold_timeout_ms =
         builder_ms(builder, "performance.rpc_hold_timeout", 7 * CONFIG_SECOND_NS);
-    /* The election time-out: so long others wait for a leader of which they hear nothing. */
+    /* The default is the election timeout, which is how long followers wait for a silent leader. */
     config->disk_stall_timeout_ms = builder_ms(builder, "performance.disk_stall_timeout",
                                                (int64_t)config->raft_multiplier * CONFIG_SECOND_NS);
     config->reloadable.raft_snapshot_threshold =
@@ -213,7 +219,7 @@ static void build_limits(struct config_builder *builder)
                               CONFIG_KV_VALUE_BYTES_LIMIT);
     if (config->reloadable.txn_request_bytes_max < config->reloadable.kv_value_bytes_max) {
         config->reloadable.txn_request_bytes_max =
-            config->reloadable.kv_value_bytes_max; /* As Consul has it. */
+            config->reloadable.kv_value_bytes_max; /* Consul does the same. */
     }
     const int64_t connections =
         builder_int(builder, "limits.http_max_conns_per_client", 200, INT32_MIN, UINT32_MAX);
@@ -239,7 +245,7 @@ static void build_limits(struct config_builder *builder)
         builder_bool(builder, "enable_local_script_checks", false);
 }
 
-/* Rules that are none are named and left out, as in Consul. */
+/* Reads telemetry.prefix_filter. As in Consul, invalid rules are logged and dropped. */
 static void build_metrics_filters(struct config_builder *builder)
 {
     struct config *config = builder->config;
@@ -286,8 +292,8 @@ static void build_telemetry(struct config_builder *builder)
     config->statsd_tags = builder_get(builder, "telemetry.dogstatsd_tags");
 }
 
-/* What the server says of each answer by itself: said twice, with two values, an answer is
- * ambiguous or ends at the wrong place. */
+/* Rejects configured headers that the server sets itself. A second, conflicting value would make a
+ * response ambiguous or break its framing. */
 static void build_response_headers(struct config_builder *builder)
 {
     static const char *const own[] = {
@@ -364,7 +370,7 @@ void config_build(struct config_settings *settings, bool dev, struct config *con
     struct config_builder builder = {.settings = settings, .config = config, .dev = dev};
 
     config->dev = dev;
-    /* First, as in Consul: who forgets everything is told of this. */
+    /* Like Consul, check data_dir first, so that an empty configuration reports this error. */
     if (!dev && builder_text(&builder, "data_dir", "")[0] == '\0') {
         builder_fail(&builder, "data_dir cannot be empty");
     }

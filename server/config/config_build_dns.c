@@ -1,4 +1,4 @@
-/* What the DNS server is told. */
+/* Builds the DNS settings. */
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -7,7 +7,7 @@
 #include "kv/buffer.h"
 #include "server/config/config_builder.h"
 
-/* A domain in lower case without its final dot. */
+/* Returns an owned copy of a domain setting, in lower case and without trailing dots. */
 static char *build_domain(struct config_builder *builder, const char *path, const char *otherwise)
 {
     char *domain = builder_copy(builder, builder_text(builder, path, otherwise));
@@ -25,7 +25,8 @@ static char *build_domain(struct config_builder *builder, const char *path, cons
     return domain;
 }
 
-/* Below such a domain every name would be ambiguous. */
+/* Rejects an alt_domain whose first label is a lookup keyword or the datacenter, because names in
+ * such a domain would be ambiguous. */
 static void build_check_alt_domain(struct config_builder *builder)
 {
     static const char *const words[] = {"service", "connect", "node", "query", "addr"};
@@ -73,7 +74,7 @@ static void build_service_ttls(struct config_builder *builder, struct dns_config
             return;
         }
         dns->service_ttls[dns->service_ttl_count++] = (struct dns_service_ttl){
-            .name = name, /* the settings' text, kept in config->sources */
+            .name = name, /* borrowed from config->sources */
             .ttl_s = (uint32_t)(ns / CONFIG_SECOND_NS),
         };
     }
@@ -102,10 +103,12 @@ bool config_recursor_split(const char *text, char host[CONFIG_HOST_BYTES_MAX + 1
     const char *label = strrchr(host, '.');
 
     label = label == NULL ? host : label + 1;
-    return label[strspn(label, "0123456789")] != '\0'; /* Else it is an address, good or bad. */
+    /* A numeric last label means an IP address. */
+    return label[strspn(label, "0123456789")] != '\0';
 }
 
-/* "ip", "ip:port", "[ip6]:port", "name", "name:port". */
+/* Returns whether `text` has one of the forms "ip", "ip:port", "[ip6]:port", "name" and
+ * "name:port". */
 static bool build_recursor_is_right(const char *text)
 {
     char address[64], host[CONFIG_HOST_BYTES_MAX + 1];
@@ -123,7 +126,8 @@ static bool build_recursor_is_right(const char *text)
     return false;
 }
 
-/* The text of all recursors, blank-separated: an entry may name several, and hold templates. */
+/* Returns all recursors as one owned, space-separated string, with templates expanded. One list
+ * entry may name several recursors. */
 static char *build_recursor_words(struct config_builder *builder)
 {
     const json_t *list = builder_get(builder, "recursors");
@@ -173,7 +177,7 @@ static void build_recursors(struct config_builder *builder, struct dns_config *d
     }
 }
 
-/* Consul's default, ten years: as good as no bound. */
+/* Consul's default for max_stale is ten years, which is treated as no limit. */
 #define CONFIG_STALE_UNBOUNDED_NS (INT64_C(87600) * 3600 * CONFIG_SECOND_NS)
 
 static void build_recursor_strategy(struct config_builder *builder, struct dns_config *dns)
@@ -221,7 +225,7 @@ void config_build_dns(struct config_builder *builder)
     build_recursors(builder, dns);
     dns->recursor_timeout_ms =
         builder_ms(builder, "dns_config.recursor_timeout", 2 * CONFIG_SECOND_NS);
-    if (dns->recursor_timeout_ms == 0) { /* No time means the default, as with Consul. */
+    if (dns->recursor_timeout_ms == 0) { /* As in Consul, zero selects the default. */
         dns->recursor_timeout_ms = (uint32_t)(2 * CONFIG_SECOND_NS / 1000000);
     }
     build_recursor_strategy(builder, dns);

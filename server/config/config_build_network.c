@@ -1,4 +1,4 @@
-/* Where this server listens, how it is reached, and whom it joins. */
+/* Builds the network settings: listen and advertise addresses, ports, join addresses and gossip. */
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -8,7 +8,7 @@
 #include "server/base/json.h"
 #include "server/config/config_builder.h"
 
-/* A blank-separated list of addresses. */
+/* Validates a space-separated list of IP addresses. */
 static void build_check_addresses(struct config_builder *builder, const char *key, const char *text)
 {
     char word[64];
@@ -30,7 +30,8 @@ static void build_check_addresses(struct config_builder *builder, const char *ke
     }
 }
 
-/* An address setting with its templates replaced; NULL when not set. */
+/* Returns an owned copy of an address setting with its templates expanded, or NULL if it is unset
+ * or invalid. */
 static char *build_address(struct config_builder *builder, const char *path, const char *otherwise)
 {
     const char *text = builder_text(builder, path, otherwise);
@@ -44,7 +45,7 @@ static char *build_address(struct config_builder *builder, const char *path, con
         builder_fail(builder, "%s", reason.text);
         return NULL;
     }
-    /* Consul takes this spelling of "any address", and its package suggests it. */
+    /* Rewrite "[::]" as "::". Consul accepts the bracketed form, and its package suggests it. */
     for (char *any = strstr(address, "[::]"); any != NULL; any = strstr(any, "[::]")) {
         any[0] = ':';
         memmove(any + 2, any + 4, strlen(any + 4) + 1);
@@ -76,7 +77,7 @@ static void build_serf_lan(struct config_builder *builder)
 
     config->serf_lan = build_address(builder, "serf_lan", config->bind_addr);
     if (config->serf_lan == NULL || builder_text(builder, "serf_lan", NULL) == NULL) {
-        return; /* A fault of bind_addr has been told. */
+        return; /* Errors in bind_addr have already been reported. */
     }
     if (strchr(config->serf_lan, ' ') != NULL) {
         builder_fail(builder, "serf_lan: multiple addresses found: %.100s", config->serf_lan);
@@ -127,7 +128,8 @@ static int build_port(struct config_builder *builder, const char *path, int othe
     return port <= 0 ? -1 : (int)port;
 }
 
-/* Whether two lists of addresses have one in common, or one of them is every address. */
+/* Returns whether two address lists overlap, either through a shared address or through a
+ * wildcard. */
 static bool build_addresses_meet(const char *a, const char *b)
 {
     char words[DNS_ADDRESSES_MAX * 64];
@@ -206,7 +208,7 @@ static void build_join(struct config_builder *builder)
     config->rejoin_after_leave = builder_bool(builder, "rejoin_after_leave", false);
 }
 
-/* A time that is not 0. */
+/* Reads a duration that must be at least 1 ms. The default and the result are in milliseconds. */
 static uint32_t build_gossip_ms(struct config_builder *builder, const char *path, int64_t otherwise)
 {
     const uint32_t ms = builder_ms(builder, path, otherwise * (CONFIG_SECOND_NS / 1000));

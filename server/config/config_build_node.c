@@ -1,4 +1,4 @@
-/* Who this server is. */
+/* Builds the node's identity: datacenter, name, ID and metadata. */
 
 #include <ctype.h>
 #include <limits.h>
@@ -9,7 +9,7 @@
 #include "server/config/config_builder.h"
 #include "server/config/metadata.h"
 
-/* Lower case of [a-z0-9_-]. */
+/* Converts the datacenter name to lower case and checks that it contains only [a-z0-9_-]. */
 static void build_datacenter(struct config_builder *builder)
 {
     const char *text = builder_text(builder, "datacenter", "dc1");
@@ -38,7 +38,8 @@ static void build_node_name(struct config_builder *builder)
     bool discoverable = true;
 
     if (text[0] == '\0') {
-        (void)gethostname(host, sizeof(host) - 1); /* an empty name is refused below */
+        /* On failure the name is empty and is rejected below. */
+        (void)gethostname(host, sizeof(host) - 1);
         text = host;
     }
     if (text[0] == '\0') {

@@ -1,5 +1,5 @@
-/* Who may ask: ACLs, TLS, and lists of networks. Most keys have had several names in Consul; the
- * newest one that is set counts. */
+/* Builds the access control settings: ACLs, TLS and network allow lists. Consul has renamed many of
+ * these keys over time. If several names are set, the newest one wins. */
 
 #include <string.h>
 
@@ -65,14 +65,14 @@ static void build_acl(struct config_builder *builder)
         builder_fail(builder, "Unsupported down ACL policy: %.100s", down);
     }
     build_tokens(builder);
-    /* On a client agent the servers have filtered what DNS knows. */
+    /* A client agent's DNS data has already been filtered by the servers. */
     builder->config->dns.restricted = acl->enabled && builder->config->server;
 }
 
 /* --- TLS --- */
 
-/* The port's own value, else that of tls.defaults, else that of the top level. Borrowed; or NULL.
- */
+/* Looks up a TLS key in the port's own section, then in tls.defaults, then at the top level.
+ * Returns a borrowed value, or NULL if the key is not set. */
 static const json_t *tls_get(const struct config_builder *builder, const char *port,
                              const char *key)
 {
@@ -87,13 +87,14 @@ static const json_t *tls_get(const struct config_builder *builder, const char *p
     return value;
 }
 
-/* Returns owned; NULL for no text, and for an empty one. */
+/* Returns an owned copy of a string value, or NULL if it is missing or empty. */
 static char *tls_copy(struct config_builder *builder, const json_t *value)
 {
     return json_string_length(value) == 0 ? NULL : builder_copy(builder, json_string_value(value));
 }
 
-/* Versions before 1.2 may be named, and are never spoken. */
+/* Returns whether the minimum version is TLS 1.3. Versions before 1.2 are accepted in the
+ * configuration but are never negotiated. */
 static bool tls_only_1_3(struct config_builder *builder, struct slice version)
 {
     static const char *const names[] = {"tls13",   "TLSv1_3", "tls12",   "TLSv1_2",  "tls11",
@@ -111,7 +112,8 @@ static bool tls_only_1_3(struct config_builder *builder, struct slice version)
     return false;
 }
 
-/* `verify_key`: what Consul 1.8 calls verify_incoming for this port alone. */
+/* Builds the TLS settings of one port. `verify_key` is Consul 1.8's key for enabling
+ * verify_incoming on that port only. */
 static void build_tls(struct config_builder *builder, const char *port, const char *verify_key,
                       struct config_tls *tls)
 {
@@ -145,7 +147,8 @@ static void build_tls_ports(struct config_builder *builder)
     build_tls(builder, internal, "verify_incoming_rpc", rpc);
     rpc->verify_server_hostname =
         json_is_true(tls_get(builder, internal, "verify_server_hostname"));
-    /* A server that demands TLS speaks it, too: its equals would refuse it otherwise. */
+    /* A server that requires incoming TLS also uses TLS for outgoing connections, because servers
+     * with the same configuration would otherwise reject it. */
     rpc->verify_outgoing = json_is_true(tls_get(builder, internal, "verify_outgoing")) ||
                            rpc->verify_server_hostname || (config->server && rpc->verify_incoming);
     if (rpc->verify_outgoing && rpc->ca_file == NULL && rpc->ca_path == NULL) {
@@ -157,7 +160,7 @@ static void build_tls_ports(struct config_builder *builder)
         builder_ms(builder, "limits.https_handshake_timeout", 5 * CONFIG_SECOND_NS);
 }
 
-/* --- networks --- */
+/* --- Network allow lists --- */
 
 static void build_networks(struct config_builder *builder, const char *path, struct cidr_list *list)
 {

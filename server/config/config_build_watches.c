@@ -1,4 +1,4 @@
-/* `watches`: plans as Consul has them. They are checked here, and run by `watch -plan`. */
+/* Validates the Consul watch plans in the `watches` key. The `watch -plan` command runs them. */
 
 #include <string.h>
 
@@ -68,7 +68,7 @@ static bool is_list_of_texts(const json_t *list)
     return texts;
 }
 
-/* What is wrong with the plan's handler; NULL: nothing. */
+/* Returns a description of the problem with the plan's handler, or NULL if the handler is valid. */
 static const char *watch_handler_fault(const json_t *plan)
 {
     const struct slice kind = json_slice(json_object_get(plan, "handler_type"));

@@ -1,3 +1,5 @@
+/* Reads typed settings with defaults and range checks, and collects the errors. */
+
 #include "server/config/config_builder.h"
 #include "server/base/json.h"
 
@@ -7,8 +9,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Where the key stands that the text names, or else whose value it quotes; the longest counts.
- * NULL: none. */
+/* Guesses the file position that the error message `text` is about. It prefers the longest key that
+ * the message names, and then the longest value that it quotes. Returns NULL if nothing matches. */
 static const char *builder_origin(const struct config_settings *settings, const char *text)
 {
     const char *path, *best = NULL;
@@ -97,7 +99,7 @@ int64_t builder_int(struct config_builder *builder, const char *path, int64_t ot
     } else {
         const double real = json_real_value(value);
 
-        /* Beyond 2^62 no limit of ours lies, and the conversion would be undefined. */
+        /* Clamp huge values, for which the conversion would be undefined. */
         number = real > 4e18 ? INT64_MAX : (real < -4e18 ? INT64_MIN : (int64_t)real);
     }
     if (number < min && min == 0) {

@@ -1,12 +1,13 @@
 #ifndef SERVER_CONFIG_CONFIG_BUILDER_H
 #define SERVER_CONFIG_CONFIG_BUILDER_H
 
-/* How the parts of the configuration are built: settings are asked for by their path, with what
- * holds when they are not set, and each thing that is wrong is noted. After that the builder
- * goes on, and every result is within its bounds, so that the parts check nothing. */
+/* Helpers for the config_build_*.c files. A setting is looked up by its path, and `otherwise` is
+ * the default for an unset key. An invalid value is recorded with builder_fail and replaced by one
+ * within the bounds, so callers can continue without checking for errors. */
 
 #include "server/config/config_internal.h"
 
+/* The highest TCP or UDP port number. */
 enum { CONFIG_PORT_MAX = 65535 };
 
 #define CONFIG_SECOND_NS INT64_C(1000000000)
@@ -18,36 +19,50 @@ struct config_builder {
     bool failed;
 };
 
+/* Marks the build as failed and appends the message to `settings->problems`, with its file position
+ * if that is known. Duplicate messages are dropped. */
 void builder_fail(struct config_builder *builder, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
 
-/* The path of each of these must be in config_keys, as honoured, with the kind that is asked for.
- */
-json_t *builder_get(const struct config_builder *builder, const char *path); /* borrowed; or NULL */
+/* Returns the borrowed value of a setting, or NULL if it is not set. Here and in the functions
+ * below, `path` must be an honoured key in config_keys and must have the requested type. */
+json_t *builder_get(const struct config_builder *builder, const char *path);
+/* Returns a boolean setting. */
 bool builder_bool(const struct config_builder *builder, const char *path, bool otherwise);
-/* Valid as long as the settings; "" counts as set. */
+/* Returns a string setting, borrowed from the settings. An empty string counts as set. */
 const char *builder_text(const struct config_builder *builder, const char *path,
                          const char *otherwise);
-/* Between `min` and `max`; JSON numbers may have fractions, which are cut off, as in Consul. */
+/* Returns an integer setting. A value outside `min` to `max` fails the build and is clamped. As in
+ * Consul, a fraction is truncated. */
 int64_t builder_int(struct config_builder *builder, const char *path, int64_t otherwise,
                     int64_t min, int64_t max);
-/* A duration that is not negative, in nanoseconds, milliseconds (the longest are cut to 49 days),
- * and whole seconds. */
+/* Returns a duration setting in nanoseconds. An invalid or negative duration fails the build and
+ * yields the default. */
 int64_t builder_duration(struct config_builder *builder, const char *path, int64_t otherwise_ns);
+/* Like builder_duration, but returns milliseconds, capped at UINT32_MAX (about 49 days). */
 uint32_t builder_ms(struct config_builder *builder, const char *path, int64_t otherwise_ns);
+/* Like builder_ms, but returns whole seconds. */
 uint32_t builder_seconds(struct config_builder *builder, const char *path, int64_t otherwise_ns);
-/* Appends the strings of a list, with their address templates replaced, to an owned array of owned
- * strings. */
+/* Appends copies of a list setting's strings to the array `*strings`, with address templates
+ * expanded. The caller owns the array and the strings. More than `max` entries in total fail the
+ * build. Does nothing if the build has already failed. */
 void builder_strings(struct config_builder *builder, const char *path, char ***strings,
                      size_t *count, size_t max);
-/* Returns owned; NULL without memory, which fails the builder. */
+/* Returns a copy of `text` that the caller frees. When out of memory, fails the build and returns
+ * NULL. */
 char *builder_copy(struct config_builder *builder, const char *text);
 
-/* The parts. Each fills its fields of builder->config. */
-void config_build_node(struct config_builder *builder);    /* datacenter, node name, id, metadata */
-void config_build_network(struct config_builder *builder); /* addresses, ports, whom to join */
-void config_build_dns(struct config_builder *builder);     /* after node and network */
-void config_build_security(struct config_builder *builder); /* ACLs and TLS; after all others */
-void config_build_watches(struct config_builder *builder);  /* after network */
+/* --- Build steps. Each fills its fields of `builder->config` and reports errors with builder_fail.
+ * --- */
+/* Builds the datacenter and the node's name, ID and metadata. */
+void config_build_node(struct config_builder *builder);
+/* Builds the addresses, ports, join list and gossip settings. */
+void config_build_network(struct config_builder *builder);
+/* Builds the DNS settings. Call it after config_build_node and config_build_network. */
+void config_build_dns(struct config_builder *builder);
+/* Builds the ACL, TLS and allow list settings. Call it after the three steps above. */
+void config_build_security(struct config_builder *builder);
+/* Validates the watch plans. Call it after config_build_network. */
+void config_build_watches(struct config_builder *builder);
 
 #endif

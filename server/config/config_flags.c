@@ -1,5 +1,6 @@
-/* Flags, with the syntax of Go's flag package: one or two dashes, "-x v" or "-x=v"; booleans need
- * the "=" for a value; the first argument without dash, or "--", ends them. */
+/* Parses the agent's flags with the syntax of Go's flag package. A flag has one or two dashes and
+ * is written "-x v" or "-x=v". A boolean flag takes a value only in the "=" form. Parsing stops at
+ * "--" or at the first argument without a dash. */
 
 #include <errno.h>
 #include <stdio.h>
@@ -100,7 +101,7 @@ static const struct config_flag *config_flag_find(struct slice name)
     return NULL;
 }
 
-/* Go's strconv.ParseBool. */
+/* Parses a boolean like Go's strconv.ParseBool. */
 static bool config_flag_bool(const char *text, bool *value)
 {
     static const char *const yes[] = {"1", "t", "T", "TRUE", "true", "True"};
@@ -126,7 +127,7 @@ static int config_flag_set_bool(struct config_flags *flags, const struct config_
                           "\"%.100s\": invalid syntax",
                           text, flag->name, text);
     }
-    if (flag->path == NULL) { /* -dev */
+    if (flag->path == NULL) { /* This is -dev. */
         flags->dev = value;
         return 0;
     }
@@ -151,7 +152,7 @@ static int config_flag_set_int(struct config_flags *flags, const struct config_f
     return json_object_set_new(flags->values, flag->path, json_integer(value));
 }
 
-/* "key:value"; without a colon the value is empty, as in Consul. */
+/* Adds a "key:value" argument to a map. As in Consul, the value is empty if there is no colon. */
 static int config_flag_add_pair(struct config_flags *flags, const struct config_flag *flag,
                                 const char *text)
 {
@@ -188,7 +189,7 @@ static int config_flag_add_string(struct config_flags *flags, const struct confi
     return json_array_append_new(list, json_string(text));
 }
 
-/* The flags that name no configuration key. */
+/* Handles the flags that do not correspond to a configuration key. */
 static int config_flag_set_own(struct config_flags *flags, const struct config_flag *flag,
                                const char *text, struct errmsg *err)
 {
@@ -243,7 +244,7 @@ static bool config_flag_is_bool(const struct config_flag *flag)
     return config_key_find(config_keys, config_key_count, flag->path)->kind == CONFIG_BOOL;
 }
 
-/* One flag at argv[*position]; moves behind it and its value. */
+/* Parses the flag at argv[*position] and advances `*position` past the flag and its value. */
 static int config_flag_parse(int argc, char **argv, int *position, struct config_flags *flags,
                              struct errmsg *err)
 {
@@ -260,7 +261,7 @@ static int config_flag_parse(int argc, char **argv, int *position, struct config
         return errmsg_set(err, -1, "flag provided but not defined: -%.*s",
                           name_size < 100 ? (int)name_size : 100, name);
     }
-    /* A failure without a text of its own is jansson's: its strings are UTF-8. */
+    /* Preset the message for jansson failures, which do not set `err` themselves. */
     (void)errmsg_set(err, -1, "-%s: out of memory, or a value that is not UTF-8", flag->name);
     if (config_flag_is_bool(flag)) {
         return config_flag_set_bool(flags, flag, equals != NULL ? equals + 1 : "true", err);

@@ -1,8 +1,8 @@
 #ifndef SERVER_CONFIG_CONFIG_INTERNAL_H
 #define SERVER_CONFIG_CONFIG_INTERNAL_H
 
-/* What the files of the configuration share: the table of keys, the settings that sources are
- * merged into, and the steps from arguments to a struct config. */
+/* Declarations shared within the config module: the key tables, the merged settings, and the steps
+ * that turn arguments into a struct config. */
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -13,125 +13,131 @@
 #include "server/config/config.h"
 
 enum {
+    /* The maximum size of one configuration file. */
     CONFIG_FILE_BYTES_MAX = 16 * 1024 * 1024,
-    CONFIG_PATH_BYTES_MAX = 256,   /* of a key with its sections, as "dns_config.soa.refresh" */
-    CONFIG_DEFINITIONS_MAX = 4096, /* services and checks */
-    CONFIG_PROBLEMS_BYTES_MAX = 64 * 1024, /* of what is told of a wrong configuration */
-    CONFIG_WATCHES_MAX = 256,              /* `watches` of one agent; each is a process */
-    CONFIG_NAME_BYTES_MAX = 127,           /* node name: what membership carries */
-    CONFIG_DOMAIN_BYTES_MAX = 242,         /* RFC 1035: 253 with the "hostmaster." of each SOA */
+    CONFIG_PATH_BYTES_MAX = 256, /* maximum length of a key path such as "dns_config.soa.refresh" */
+    /* maximum number of service definitions, and of check definitions */
+    CONFIG_DEFINITIONS_MAX = 4096,
+    CONFIG_PROBLEMS_BYTES_MAX = 64 * 1024, /* maximum size of the list of configuration errors */
+    CONFIG_WATCHES_MAX = 256,              /* maximum number of watches; each runs as a process */
+    CONFIG_NAME_BYTES_MAX = 127, /* maximum length of a node or datacenter name in gossip */
+    /* maximum length of a domain: RFC 1035's 253 bytes minus the SOA's "hostmaster." prefix */
+    CONFIG_DOMAIN_BYTES_MAX = 242,
 };
 
 enum config_kind {
     CONFIG_BOOL,
     CONFIG_INT,
-    CONFIG_NUMBER, /* a fraction may matter */
+    CONFIG_NUMBER, /* a number whose fraction is significant */
     CONFIG_STRING,
-    CONFIG_DURATION, /* a string in Go's syntax */
-    CONFIG_STRINGS,  /* joined over all sources */
-    CONFIG_MAP,      /* of strings; joined, later keys win */
+    CONFIG_DURATION, /* a duration string in Go's syntax */
+    CONFIG_STRINGS,  /* a list of strings, concatenated across sources */
+    CONFIG_MAP,      /* a map of strings, merged across sources; the later value wins */
     CONFIG_SERVICE,  /* one definition, or a list of them */
     CONFIG_SERVICES,
     CONFIG_CHECK,
     CONFIG_CHECKS,
-    CONFIG_ANY, /* whatever is below is not looked at */
+    CONFIG_ANY, /* any value; its content is not validated here */
 };
 
 enum config_use {
     CONFIG_HONOURED,
-    CONFIG_IGNORED, /* one log line, unless the value switches the thing off */
-    CONFIG_ALWAYS,  /* true is how it always is; one log line for false */
-    CONFIG_REFUSED, /* an error, unless the value switches the thing off */
+    CONFIG_IGNORED, /* logs a warning, unless the value disables the feature */
+    CONFIG_ALWAYS,  /* behaves as if always true; logs a warning if set to false */
+    CONFIG_REFUSED, /* is an error, unless the value disables the feature */
 };
 
 struct config_key {
     const char *path;
     enum config_kind kind;
     enum config_use use;
-    const char *note; /* of what is not honoured: why, or what to do */
+    const char *note; /* for a key that is not honoured, the reason or the alternative */
 };
 
-/* The tables of keys, in the order of docs/reference/configuration.md. */
+/* The key tables, in the same order as in docs/reference/configuration.md. */
 extern const struct config_key config_keys[];
 extern const size_t config_key_count;
-/* Below service, services[], and below check, checks[]. */
+/* The keys inside a service definition and inside a check definition. */
 extern const struct config_key config_service_keys[];
 extern const size_t config_service_key_count;
 extern const struct config_key config_check_keys[];
 extern const size_t config_check_key_count;
 
-/* Case does not matter, as in Consul. NULL when there is none. */
+/* Returns the key with this path, or NULL. As in Consul, case is ignored. */
 const struct config_key *config_key_find(const struct config_key *keys, size_t count,
                                          const char *path);
-/* Whether some key's path goes on below `path`. */
+/* Returns whether `path` is a section that contains other keys. */
 bool config_key_is_section(const struct config_key *keys, size_t count, const char *path);
-/* The key whose path differs least from `path`; never NULL. */
+/* Returns the key whose path is most similar to `path`. Never returns NULL. */
 const struct config_key *config_key_nearest(const struct config_key *keys, size_t count,
                                             const char *path);
 
 enum config_format { CONFIG_BY_NAME, CONFIG_JSON, CONFIG_HCL };
 
-/* Merged values, by the paths of config_keys. */
+/* The values merged from all sources, indexed by the paths in config_keys. */
 struct config_settings {
-    json_t *values;   /* object: path -> value, checked for its kind */
-    json_t *services; /* array of definitions; keys in Consul's spelling */
+    json_t *values;   /* object that maps each path to its type-checked value */
+    json_t *services; /* array of definitions, with keys in Consul's spelling */
     json_t *checks;
     json_t *watches;
-    json_t *origins;           /* path, or "services.0" and the like -> "file:line:column" */
-    struct buffer problems;    /* a line for each that did not end the reading */
-    struct buffer ignored;     /* keys without effect, each behind a blank */
-    struct buffer skipped;     /* files of other kinds, the same */
-    struct slice text;         /* that is being read, */
-    json_t *places;            /* and hcl_place's of it */
-    bool incomplete;           /* a file could not be read */
-    bool quiet;                /* no log lines */
-    enum config_format format; /* -config-format: of every file, whatever its name */
+    json_t *origins;           /* maps a path, or a name like "services.0", to "file:line:column" */
+    struct buffer problems;    /* one line per error found so far */
+    struct buffer ignored;     /* keys without effect, each preceded by a space */
+    struct buffer skipped;     /* files skipped for their extension, each preceded by a space */
+    struct slice text;         /* the text of the file being read */
+    json_t *places;            /* positions of the keys in `text`, for hcl_place */
+    bool incomplete;           /* set if a file could not be read */
+    bool quiet;                /* suppresses warnings in the log */
+    enum config_format format; /* -config-format, which overrides file extensions */
 };
 
-/* -1 when out of memory. */
+/* Initializes empty settings. Returns 0, or -1 when out of memory. */
 int config_settings_init(struct config_settings *settings);
 void config_settings_deinit(struct config_settings *settings);
-/* Merges one text, JSON unless format or the name's ending say HCL; no text at all says nothing.
- * `name` is the file's, for errors. Returns 0, or -1 if it is no such text; what is wrong with
- * single keys goes to `problems`. */
+/* Parses one file's text and merges it. The text is JSON unless `settings->format` or the extension
+ * of `name` selects HCL. Empty text is accepted. Returns 0, or -1 if the text cannot be parsed.
+ * Errors in individual keys are added to `settings->problems` instead. */
 int config_settings_read(struct config_settings *settings, const char *name, struct slice text,
                          struct errmsg *err);
-/* Merges one value, as if it had been written in a file. Takes `value`. */
+/* Merges one value as if it came from the file `name`. Takes ownership of `value`. */
 int config_settings_set(struct config_settings *settings, const char *name,
                         const struct config_key *key, json_t *value, struct errmsg *err);
 
-/* Flags, sorted by how they are merged. */
+/* The parsed flags, grouped by when they are merged. */
 struct config_flags {
     bool dev;
     enum config_format format;
-    json_t *lists;  /* path -> value: lists, which come before the files' */
-    json_t *values; /* path -> value: the rest, which comes after them */
-    json_t *files;  /* array of paths: -config-file and -config-dir in their order */
-    json_t *hcl;    /* array of texts: -hcl */
+    json_t *lists;  /* list values by path, merged before the files */
+    json_t *values; /* all other values by path, merged after the files */
+    json_t *files;  /* array of the -config-file and -config-dir paths, in order */
+    json_t *hcl;    /* array of the -hcl fragments */
 };
 int config_flags_parse(int argc, char **argv, struct config_flags *flags, struct errmsg *err);
 void config_flags_deinit(struct config_flags *flags);
 struct config_flag {
-    const char *name; /* without dash */
-    const char *path; /* of config_keys; NULL: handled by the parser itself */
+    const char *name; /* the name without the leading dash */
+    /* a path in config_keys, or NULL if the flag parser handles the flag itself */
+    const char *path;
     const char *help;
 };
 extern const struct config_flag config_flag_table[];
 extern const size_t config_flag_count;
 
-/* Settings to a configuration, with all defaults and checks. Takes what it needs of `settings`,
- * which still needs its deinit. What is wrong goes to settings->problems. */
+/* Fills `config` from the settings, applying defaults and validation. Errors are added to
+ * `settings->problems`. `config` borrows some values from `settings`, which the caller still
+ * owns. */
 void config_build(struct config_settings *settings, bool dev, struct config *config);
-/* The same for the log alone. `opens`: calls log_open. */
+/* Validates only the log settings. If `opens` is set, it also calls log_open. */
 void config_build_log(struct config_settings *settings, bool opens);
 
-/* Whether `text` is an IPv4 or IPv6 address without port. */
+/* Returns whether `text` is an IPv4 or IPv6 address without a port. */
 bool config_is_ip(const char *text);
-bool config_is_any_ip(const char *text); /* "0.0.0.0", "::" */
-/* Replaces the templates {{ GetPrivateIP }}, {{ GetInterfaceIP "eth0" }}, {{ GetPublicIP }} in
- * `text`. Returns owned, NULL on failure. */
+bool config_is_any_ip(const char *text); /* true for a wildcard such as "0.0.0.0" or "::" */
+/* Expands the templates {{ GetPrivateIP }}, {{ GetPublicIP }} and {{ GetInterfaceIP "eth0" }} in
+ * `text`. Returns a string that the caller frees, or NULL on failure. */
 char *config_address_expand(const char *key, const char *text, struct errmsg *err);
-/* This machine's one private IPv4 address, as Consul picks it. Returns owned. */
+/* Returns this machine's private IPv4 address as a string that the caller frees. Like Consul, it
+ * fails with NULL unless there is exactly one. */
 char *config_address_private(struct errmsg *err);
 
 #endif

@@ -1,6 +1,7 @@
-/* Every configuration key of Consul's, from 1.8 to 1.22, and ours, with what becomes of it.
- * docs/reference/configuration.md shows these tables; tests/check_docs.py compares them. A key that
- * promises security is never merely ignored. */
+/* Lists every configuration key of Consul 1.8 to 1.22, plus Proconsul's own keys, and how each is
+ * treated. docs/reference/configuration.md shows these tables, and tests/check_docs.py keeps them
+ * in sync. A key that enables a security feature must be either honoured or rejected, never
+ * ignored. */
 
 #include <assert.h>
 #include <string.h>
@@ -159,9 +160,10 @@ const struct config_key config_keys[] = {
     {"enable_agent_tls_for_checks", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"watches", CONFIG_ANY, CONFIG_HONOURED, NULL},
     {"dns_config.a_record_limit", CONFIG_INT, CONFIG_HONOURED, NULL},
-    {"dns_config.threads", CONFIG_INT, CONFIG_HONOURED, NULL}, /* ours: see docs/reference/dns.md */
+    /* a Proconsul extension; see docs/reference/dns.md */
+    {"dns_config.threads", CONFIG_INT, CONFIG_HONOURED, NULL},
     {"dns_config.advertise_ra", CONFIG_BOOL, CONFIG_HONOURED,
-     NULL}, /* ours: see docs/reference/dns.md */
+     NULL}, /* a Proconsul extension; see docs/reference/dns.md */
     {"dns_config.disable_compression", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"dns_config.enable_additional_node_meta_txt", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"dns_config.enable_truncate", CONFIG_BOOL, CONFIG_HONOURED, NULL},
@@ -542,7 +544,7 @@ bool config_key_is_section(const struct config_key *keys, size_t count, const ch
     return false;
 }
 
-/* Levenshtein's distance, case folded; of long texts, that of their beginnings. */
+/* Returns the case-insensitive Levenshtein distance between the first 64 bytes of two strings. */
 static size_t config_key_distance(const char *a, const char *b)
 {
     enum { CONFIG_KEY_COMPARED_BYTES = 64 };

@@ -1,4 +1,5 @@
-/* Reading: JSON text, checked key by key against the tables, merged into one set of values. */
+/* Parses configuration files, checks each key against the key tables and merges the values into one
+ * set of settings. */
 
 #include <assert.h>
 #include <inttypes.h>
@@ -10,15 +11,15 @@
 #include "server/config/config_internal.h"
 #include "server/config/hcl.h"
 
-/* Where in a source we are, for messages. */
+/* The current file and section, used for key lookups and error messages. */
 struct config_place {
     const char *source; /* file name */
-    const char *prefix; /* of the path that is shown: "", or "service." and the like */
+    const char *prefix; /* prefix for key paths in messages, such as "" or "service." */
     const struct config_key *keys;
     size_t key_count;
 };
 
-enum { CONFIG_SECTIONS_MAX = 8 }; /* how deep sections nest */
+enum { CONFIG_SECTIONS_MAX = 8 }; /* maximum nesting depth of sections */
 
 int config_settings_init(struct config_settings *settings)
 {
@@ -49,7 +50,7 @@ void config_settings_deinit(struct config_settings *settings)
     memset(settings, 0, sizeof(*settings));
 }
 
-/* Keeps where the member `name` of `object` stands, for what is found wrong later. */
+/* Records the file position of the member `name` of `object`, for use in later error messages. */
 static void config_note_origin(struct config_settings *settings, const struct config_place *place,
                                const char *path, const json_t *object, const char *name)
 {
@@ -62,7 +63,8 @@ static void config_note_origin(struct config_settings *settings, const struct co
     buffer_deinit(&origin);
 }
 
-/* The same for the definition that is appended to a list next: where its first member stands. */
+/* Records the file position of `item`, which is about to be appended to `list`. The position of its
+ * first member is used. */
 static void config_note_item(struct config_settings *settings, const struct config_place *place,
                              const char *name, const json_t *list, json_t *item)
 {
@@ -73,7 +75,7 @@ static void config_note_item(struct config_settings *settings, const struct conf
     config_note_origin(settings, place, path, item, first != NULL ? first : "");
 }
 
-/* What is wrong with that member; the reading goes on. */
+/* Records an error about the member `name` of `object`, so that reading can continue. */
 static void config_note_problem(struct config_settings *settings, const struct config_place *place,
                                 const json_t *object, const char *name, const struct errmsg *err)
 {
@@ -84,8 +86,9 @@ static void config_note_problem(struct config_settings *settings, const struct c
     }
 }
 
-/* A list of one thing is that thing, where no list is asked for: so Consul reads what becomes of
- * HCL's blocks in JSON. Borrows from `value`. */
+/* Unwraps single-element lists, and returns a value borrowed from `value`. Consul does this
+ * wherever it does not expect a list, because HCL blocks that are converted to JSON become
+ * lists. */
 static json_t *config_unwrap(json_t *value)
 {
     while (json_array_size(value) == 1) {
@@ -141,7 +144,7 @@ static const char *config_kind_name(enum config_kind kind)
     return "any";
 }
 
-/* A value's type in the words of Consul's errors. */
+/* Returns the name that Consul's error messages use for the value's type. */
 static const char *config_type_name(const json_t *value)
 {
     switch (json_typeof(value)) {
@@ -192,7 +195,7 @@ static int config_check_strings(const struct config_place *place, const char *pa
         json_t *item = config_unwrap(json_array_get(value, i));
 
         if (json_is_string(item)) {
-            (void)json_array_set(value, i, item); /* There is room: it takes the place of one. */
+            (void)json_array_set(value, i, item); /* Replacing an item cannot fail. */
         } else {
             (void)snprintf(element, sizeof(element), "%s[%zu]", path, i);
             rc = config_wrong_type(place, element, "string", item, err);
@@ -244,7 +247,7 @@ static int config_check_duration(const struct config_place *place, const char *p
     return 0;
 }
 
-/* Checks a value against its key's kind. */
+/* Checks that a value has the type that its key requires. */
 static int config_check_kind(const struct config_place *place, const struct config_key *key,
                              json_t *value, struct errmsg *err)
 {
@@ -272,12 +275,13 @@ static int config_check_kind(const struct config_place *place, const struct conf
     case CONFIG_CHECK:
     case CONFIG_CHECKS:
     case CONFIG_ANY:
-        break; /* looked at where they are taken apart */
+        break; /* These are validated by the code that reads them. */
     }
     return right ? 0 : config_wrong_type(place, key->path, config_kind_name(key->kind), value, err);
 }
 
-/* Whether a value switches its thing off: false, zero, negative (ports), empty, "0s". */
+/* Returns whether a value disables its feature: false, null, zero, a negative number (for ports),
+ * an empty value or a zero duration. */
 static bool config_is_off(const struct config_key *key, const json_t *value)
 {
     int64_t ns = 1;
@@ -304,7 +308,7 @@ static bool config_is_off(const struct config_key *key, const json_t *value)
     return false;
 }
 
-/* Applies the key's use: an error for what is refused, a note of what has no effect. */
+/* Returns an error for a rejected key, and adds a key without effect to `settings->ignored`. */
 static int config_check_use(struct config_settings *settings, const struct config_place *place,
                             const struct config_key *key, const json_t *value, struct errmsg *err)
 {
@@ -342,11 +346,11 @@ static int config_unknown(const struct config_place *place, const char *path, st
                       path, place->prefix, nearest->path);
 }
 
-/* --- service and check definitions --- */
+/* --- Service and check definitions --- */
 
-/* Consul's definitions may be spelled as in its HTTP API, too: EnableTagOverride is
- * enable_tag_override. Writes the table's spelling of `path` to `out`: lower case with the
- * underscores that the table has. */
+/* Finds a key of a service or check definition, ignoring case and underscores. Consul also accepts
+ * the HTTP API's spelling here, so EnableTagOverride matches enable_tag_override. Returns NULL for
+ * an unknown key. */
 static const struct config_key *config_definition_key(const struct config_place *place,
                                                       const char *path)
 {
@@ -374,7 +378,7 @@ static int config_read_definition(struct config_settings *settings,
                                   const struct config_place *place, json_t *definition,
                                   json_t **out, struct errmsg *err);
 
-/* A check, or a list of them, inside a service's definition. */
+/* Reads a check, or a list of checks, inside a service definition. */
 static int config_read_inner_checks(struct config_settings *settings,
                                     const struct config_place *place, const struct config_key *key,
                                     json_t *value, json_t **out, struct errmsg *err)
@@ -412,7 +416,7 @@ static int config_read_inner_checks(struct config_settings *settings,
     return 0;
 }
 
-/* "weights": the only section inside definitions. */
+/* Reads "weights", the only nested section in a definition. */
 static int config_read_weights(const struct config_place *place, const char *name, json_t *value,
                                json_t **out, struct errmsg *err)
 {
@@ -449,7 +453,7 @@ static int config_read_weights(const struct config_place *place, const char *nam
     return 0;
 }
 
-/* One member of a definition, with the table's spelling, into `copy`. */
+/* Validates one member of a definition and adds it to `copy` under the key table's spelling. */
 static int config_read_member(struct config_settings *settings, const struct config_place *place,
                               const char *name, json_t *value, json_t *copy, struct errmsg *err)
 {
@@ -459,7 +463,7 @@ static int config_read_member(struct config_settings *settings, const struct con
 
     value = key != NULL ? config_unwrap_for(key->kind, value) : value;
     if (json_is_null(value)) {
-        return 0; /* as if it were not there, in Go */
+        return 0; /* Go treats null like a missing member. */
     }
     if (key == NULL && strcasecmp(name, "weights") == 0 && place->keys == config_service_keys) {
         rc = config_read_weights(place, "weights", value, &taken, err);
@@ -484,7 +488,7 @@ static int config_read_member(struct config_settings *settings, const struct con
     return rc;
 }
 
-/* Copies a definition with the table's spelling of its keys. Returns it owned in *out. */
+/* Copies a definition and normalizes the spelling of its keys. The caller owns `*out`. */
 static int config_read_definition(struct config_settings *settings,
                                   const struct config_place *place, json_t *definition,
                                   json_t **out, struct errmsg *err)
@@ -512,7 +516,8 @@ static int config_read_definition(struct config_settings *settings,
     return 0;
 }
 
-/* service, services, check, checks at the top: appended to their list. */
+/* Reads a top-level service, services, check or checks key and appends its definitions to the
+ * matching list. */
 static int config_read_definitions(struct config_settings *settings,
                                    const struct config_place *place, const struct config_key *key,
                                    json_t *value, struct errmsg *err)
@@ -553,7 +558,7 @@ static int config_read_definitions(struct config_settings *settings,
     return rc;
 }
 
-/* --- merging --- */
+/* --- Merging --- */
 
 static int config_merge(json_t *values, const struct config_key *key, json_t *value)
 {
@@ -565,7 +570,7 @@ static int config_merge(json_t *values, const struct config_key *key, json_t *va
     if (present != NULL && key->kind == CONFIG_MAP) {
         return json_object_update(present, value);
     }
-    /* A copy, since later sources may be merged into it. */
+    /* Store a copy, because later sources may be merged into it. */
     return json_object_set_new(values, key->path, json_deep_copy(value));
 }
 
@@ -611,7 +616,8 @@ int config_settings_set(struct config_settings *settings, const char *name,
     return rc;
 }
 
-/* One section of a file, the keys below it included. Recursion ends at CONFIG_SECTIONS_MAX. */
+/* Reads one section of a file and its subsections. The recursion is limited by
+ * CONFIG_SECTIONS_MAX. */
 static void config_read_section(struct config_settings *settings, const struct config_place *place,
                                 const char *parent, json_t *section, unsigned depth,
                                 struct errmsg *err)
@@ -650,7 +656,8 @@ static void config_read_section(struct config_settings *settings, const struct c
     }
 }
 
-/* Whether the text is HCL. One that begins with a brace is JSON all the same, as HCL has it. */
+/* Returns whether to parse the text as HCL. Like Consul's HCL parser, it treats text that starts
+ * with a brace as JSON. */
 static bool config_is_hcl(const struct config_settings *settings, const char *name,
                           struct slice text)
 {
@@ -661,7 +668,8 @@ static bool config_is_hcl(const struct config_settings *settings, const char *na
            !hcl_is_json(text);
 }
 
-/* Returns owned; NULL: `err` says where what is wrong. */
+/* Parses JSON or HCL and returns an owned value. On failure, returns NULL with the position and
+ * cause in `err`. */
 static json_t *config_parse(const struct config_settings *settings, const char *name,
                             struct slice text, struct errmsg *err)
 {
@@ -681,7 +689,7 @@ static json_t *config_parse(const struct config_settings *settings, const char *
         char *quote = strstr(reason.text, " near '\"");
 
         if (quote != NULL) {
-            *quote = '\0'; /* The text may be a secret. */
+            *quote = '\0'; /* Drop the quoted input, which may be a secret. */
         }
         (void)errmsg_set(err, -1, "failed to parse %s:%d:%d: %s", name, reason.line, reason.column,
                          reason.text);
@@ -701,7 +709,7 @@ int config_settings_read(struct config_settings *settings, const char *name, str
     };
 
     if (text.size == 0) {
-        return 0; /* As Consul does. */
+        return 0; /* Consul also accepts an empty file. */
     }
     settings->text = text;
     settings->places = json_object();

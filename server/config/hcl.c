@@ -1,3 +1,6 @@
+/* Parses HCL version 1 into jansson values, and records the positions of keys for error
+ * messages. */
+
 #include "server/config/hcl.h"
 
 #include <assert.h>
@@ -11,28 +14,29 @@
 #include "server/base/rune.h"
 
 enum {
-    HCL_KEYS_MAX = 4, /* of one block: its type and labels */
+    HCL_KEYS_MAX = 4, /* maximum names before a block: its type and its labels */
+    /* The buffer size for a numeric literal. */
     HCL_NUMBER_BYTES_MAX = 64,
     HCL_PLACE_BYTES = 160,
 };
 
-/* A list or an object that is being read. Borrowed: its parent owns it. */
+/* A list or object that is being parsed. `value` is owned by its parent. */
 struct hcl_frame {
     json_t *value;
-    char end; /* what closes it; 0: the end of the file */
+    char end; /* the closing character, or 0 for the top level */
 };
 
 struct hcl {
     const char *start, *at, *end;
     struct errmsg *err;
-    json_t *places; /* NULL: none are noted */
+    json_t *places; /* NULL if positions are not recorded */
     bool failed;
     size_t depth;
     struct hcl_frame frames[HCL_DEPTH_MAX];
-    struct buffer text; /* the string that was read last, with a NUL behind it */
+    struct buffer text; /* the most recently parsed string or key */
 };
 
-/* --- places --- */
+/* --- Source positions --- */
 
 static void place_count(const char *start, const char *at, size_t *line, size_t *column)
 {
@@ -43,15 +47,15 @@ static void place_count(const char *start, const char *at, size_t *line, size_t 
     }
 }
 
-/* A member is known by its object's address and its name: true and false are the same everywhere.
- */
+/* Builds the lookup key for a member from its object's address and its name. The value's address
+ * would not work, because jansson shares one instance each of true and false. */
 static const char *place_key(char out[HCL_PLACE_BYTES], const json_t *object, const char *name)
 {
     (void)snprintf(out, HCL_PLACE_BYTES, "%p %.128s", (const void *)object, name);
     return out;
 }
 
-/* Without memory a message has no place. */
+/* Records a member's position. If memory runs out, error messages simply omit the position. */
 static void place_note(const struct hcl *hcl, const json_t *object, const char *name,
                        const char *at)
 {
@@ -76,11 +80,12 @@ void hcl_place(struct buffer *out, struct slice text, const json_t *places, cons
     }
 }
 
-/* Behind the bracket of `value`, up to the one that closes it. jansson has bounded the depth. */
+/* Records the member positions of a JSON object or array, scanning from just after its opening
+ * bracket to its closing one. jansson has already limited the nesting depth. */
 static void place_members(struct hcl *hcl, const json_t *value)
 {
     const json_t *next = json_array_get(value, 0);
-    const char *text = NULL; /* the last one */
+    const char *text = NULL; /* start of the most recent string literal */
     size_t position = 0;
 
     while (hcl->at < hcl->end) {
@@ -119,9 +124,9 @@ void hcl_place_json(struct slice text, const json_t *root, json_t *places)
     }
 }
 
-/* --- characters --- */
+/* --- Scanning --- */
 
-/* Notes the first thing that is wrong, and where. */
+/* Records an error with its line and column. Only the first error is kept. */
 static void hcl_fail(struct hcl *hcl, const char *at, const char *what)
 {
     size_t line, column;
@@ -133,7 +138,7 @@ static void hcl_fail(struct hcl *hcl, const char *at, const char *what)
     }
 }
 
-/* The next character, 0 at the end: a NUL is nowhere allowed. */
+/* Returns the next character, or 0 at the end. A NUL byte is never valid input. */
 static char hcl_peek(const struct hcl *hcl)
 {
     return hcl->at < hcl->end ? *hcl->at : 0;
@@ -157,7 +162,7 @@ static void hcl_skip_line(struct hcl *hcl)
     }
 }
 
-/* Blanks, line ends and comments; `commas`: these, too. */
+/* Skips whitespace and comments, and also commas if `commas` is set. */
 static void hcl_skip(struct hcl *hcl, bool commas)
 {
     while (hcl->at < hcl->end) {
@@ -181,7 +186,7 @@ static void hcl_skip(struct hcl *hcl, bool commas)
     }
 }
 
-/* --- strings --- */
+/* --- Strings --- */
 
 static void hcl_put_rune(struct hcl *hcl, const char *at, unsigned digits, int base)
 {
@@ -202,7 +207,7 @@ static void hcl_put_rune(struct hcl *hcl, const char *at, unsigned digits, int b
     buffer_append(&hcl->text, bytes, rune_encode((uint32_t)rune, bytes));
 }
 
-/* Behind a backslash. */
+/* Parses an escape sequence whose backslash has been consumed. */
 static void hcl_escape(struct hcl *hcl)
 {
     static const char names[] = "abfnrtv\\\"'";
@@ -224,11 +229,12 @@ static void hcl_escape(struct hcl *hcl)
     }
 }
 
-/* Behind the first quote. "${…}" is kept as it is: nobody replaces it, as in Consul. */
+/* Parses a string whose opening quote has been consumed. As in Consul, "${...}" is kept literally
+ * and is not interpolated. */
 static void hcl_read_string(struct hcl *hcl)
 {
     const char *begin = hcl->at - 1;
-    unsigned braces = 0; /* of an open "${" */
+    unsigned braces = 0; /* nesting depth inside "${" */
 
     while (!hcl->failed) {
         const char c = hcl_peek(hcl);
@@ -251,7 +257,7 @@ static void hcl_read_string(struct hcl *hcl)
     }
 }
 
-/* The blanks that all lines begin with. */
+/* Returns the smallest indentation among the non-blank lines. */
 static size_t hcl_indent(const char *at, const char *end)
 {
     size_t least = SIZE_MAX;
@@ -273,8 +279,8 @@ static size_t hcl_indent(const char *at, const char *end)
     return least == SIZE_MAX ? 0 : least;
 }
 
-/* Behind "<<": all lines up to one that has the word alone. With "<<-" their common indentation
- * goes. */
+/* Parses a heredoc after "<<", up to the line that contains only the delimiter word. The "<<-" form
+ * removes the common indentation. */
 static void hcl_read_heredoc(struct hcl *hcl)
 {
     const char *begin = hcl->at - 2;
@@ -320,7 +326,7 @@ static void hcl_read_heredoc(struct hcl *hcl)
     }
 }
 
-/* --- keys and values --- */
+/* --- Keys and values --- */
 
 static bool hcl_is_name(char c, bool first)
 {
@@ -328,7 +334,7 @@ static bool hcl_is_name(char c, bool first)
            (!first && ((c >= '0' && c <= '9') || c == '-' || c == '.'));
 }
 
-/* A name or a string, into hcl->text. False: there is neither. */
+/* Reads an identifier or a quoted string into hcl->text. Returns false if neither comes next. */
 static bool hcl_read_key(struct hcl *hcl)
 {
     buffer_clear(&hcl->text);
@@ -362,14 +368,14 @@ static json_t *hcl_read_number(struct hcl *hcl)
         return json_integer(whole);
     }
     const double real = strtod(number, &end);
-    json_t *value = size > 0 && *end == 0 ? json_real(real) : NULL; /* none for an infinity */
+    json_t *value = size > 0 && *end == 0 ? json_real(real) : NULL; /* NULL for infinity */
     if (value == NULL) {
         hcl_fail(hcl, begin, "no value");
     }
     return value;
 }
 
-/* Blocks that Consul reads as lists even when there is one. */
+/* Returns whether Consul reads this block as a list even when it appears only once. */
 static bool hcl_is_list(const char *key)
 {
     static const char *const names[] = {"checks",  "segments",  "services",
@@ -383,8 +389,8 @@ static bool hcl_is_list(const char *key)
     return false;
 }
 
-/* Puts the value into the innermost list or object, under `key` there; takes it. `block`: repeated
- * ones make a list. */
+/* Adds `value` to the innermost list, or to the innermost object under `key`, and takes ownership
+ * of it. If `block` is set, repeated keys are collected into a list. */
 static void hcl_put(struct hcl *hcl, const char *key, json_t *value, bool block)
 {
     json_t *parent = hcl->frames[hcl->depth - 1].value;
@@ -409,7 +415,7 @@ static void hcl_put(struct hcl *hcl, const char *key, json_t *value, bool block)
     }
 }
 
-/* What is put in from now on goes into `value`, until `end`. */
+/* Makes `value` the innermost container until the character `end` closes it. */
 static void hcl_enter(struct hcl *hcl, json_t *value, char end)
 {
     if (hcl->depth == HCL_DEPTH_MAX) {
@@ -419,7 +425,7 @@ static void hcl_enter(struct hcl *hcl, json_t *value, char end)
     hcl->frames[hcl->depth++] = (struct hcl_frame){value, end};
 }
 
-/* Reads a value, or enters the list or object that begins. */
+/* Reads a scalar value, or enters a list or object. */
 static void hcl_read_value(struct hcl *hcl, const char *key)
 {
     json_t *value = NULL;
@@ -466,7 +472,8 @@ static void hcl_read_value(struct hcl *hcl, const char *key)
     }
 }
 
-/* `key = value`, or a block: `key "label" { …`, each label an object of its own. */
+/* Reads `key = value`, or the start of a block such as `key "label" {`. Each label adds a nested
+ * object. */
 static void hcl_read_item(struct hcl *hcl)
 {
     const char *begin = hcl->at;
@@ -488,7 +495,7 @@ static void hcl_read_item(struct hcl *hcl)
         place_note(hcl, hcl->frames[hcl->depth - 1].value, keys[0], begin);
     }
     if (hcl->failed) {
-        /* said */
+        /* The error has already been recorded. */
     } else if (count == 1 && hcl_take(hcl, "=")) {
         hcl_skip(hcl, false);
         hcl_read_value(hcl, keys[0]);
@@ -496,7 +503,8 @@ static void hcl_read_item(struct hcl *hcl)
         for (size_t i = 0; i < count && !hcl->failed; i++) {
             json_t *object = json_object();
 
-            /* Those that hold only the next label end with the block. */
+            /* The objects for labels get ' ' as their end, so hcl_leave closes them together with
+             * the block. */
             hcl_put(hcl, keys[i], object, true);
             if (!hcl->failed) {
                 hcl_enter(hcl, object, i + 1 < count ? ' ' : '}');
@@ -510,7 +518,8 @@ static void hcl_read_item(struct hcl *hcl)
     }
 }
 
-/* Leaves the innermost list or object, and the objects of its labels. */
+/* Closes the innermost list or object, and the enclosing objects that were created for its
+ * labels. */
 static void hcl_leave(struct hcl *hcl)
 {
     do {

@@ -1,8 +1,8 @@
 #ifndef SERVER_CONFIG_HCL_H
 #define SERVER_CONFIG_HCL_H
 
-/* HCL, version 1, as Consul's configuration files use it: the other way to write what they write as
- * JSON. */
+/* A parser for HCL version 1, which Consul accepts as an alternative to JSON in configuration
+ * files. */
 
 #include <jansson.h>
 
@@ -10,20 +10,24 @@
 #include "kv/errmsg.h"
 #include "kv/slice.h"
 
-enum { HCL_DEPTH_MAX = 32 }; /* blocks, lists and objects in one another */
+enum { HCL_DEPTH_MAX = 32 }; /* maximum nesting depth of blocks, lists and objects */
 
-/* The file as the JSON object that means the same to Consul: a block is an object, repeated ones,
- * and those that Consul lists (`services`, `checks`, `watches`), are a list. Returns owned; NULL:
- * it is no HCL, and `err` begins with "line:column: ". */
+/* Parses HCL into the JSON object that means the same to Consul. A block becomes an object.
+ * Repeated blocks become a list, and so do blocks that Consul always reads as lists, such as
+ * `services`, `checks` and `watches`. The caller releases the result with json_decref. On a syntax
+ * error, returns NULL with a message in `err` that starts with "line:column: ". */
 json_t *hcl_parse(struct slice text, struct errmsg *err);
-/* The same, and notes in `places`, an object, where each member's name stands: for hcl_place. */
+/* Like hcl_parse, but also records the position of each member name in the JSON object `places`,
+ * for hcl_place. */
 json_t *hcl_parse_placed(struct slice text, json_t *places, struct errmsg *err);
-/* Notes the same for `root`, which jansson has made of the JSON in `text`. */
+/* Records the position of each member name in `places` for a JSON document. `root` must be the
+ * result of parsing `text` with jansson. */
 void hcl_place_json(struct slice text, const json_t *root, json_t *places);
-/* Appends ":line:column" of the member of this object, if that was noted. */
+/* Appends ":line:column" for the member `name` of `object`. Appends nothing if its position is not
+ * in `places`. */
 void hcl_place(struct buffer *out, struct slice text, const json_t *places, const json_t *object,
                const char *name);
-/* Whether the text begins with a brace: HCL takes such a one for JSON. */
+/* Returns whether the first non-blank character is a brace. HCL treats such text as JSON. */
 bool hcl_is_json(struct slice text);
 
 #endif

@@ -1,10 +1,12 @@
+/* Validates node and service metadata against Consul's rules. */
+
 #include "server/config/metadata.h"
 
 #include <string.h>
 
 enum { METADATA_ERROR = -1 };
 
-/* NULL when it is right. */
+/* Returns Consul's message for an invalid pair, or NULL if the pair is valid. */
 static const char *metadata_pair_problem(const char *key, size_t value_size)
 {
     static const char allowed[] =
@@ -32,14 +34,14 @@ bool metadata_check(const json_t *object, struct errmsg *err)
 {
     union {
         const json_t *in;
-        json_t *out; /* jansson's iteration takes a pointer to non-const, though it only reads */
+        json_t *out; /* jansson's iterators take a non-const pointer. */
     } pun = {.in = object};
     const char *first = NULL;
     const char *key;
     json_t *value;
 
     if (json_object_size(object) > METADATA_PAIRS_MAX) {
-        /* Consul says this of services, too. */
+        /* Consul says "Node metadata" for services too. */
         (void)errmsg_set(err, METADATA_ERROR,
                          "Node metadata cannot contain more than %d key/value pairs",
                          METADATA_PAIRS_MAX);
@@ -51,7 +53,7 @@ bool metadata_check(const json_t *object, struct errmsg *err)
 
         if (problem != NULL && (first == NULL || strcmp(key, first) < 0)) {
             first = key;
-            /* Cut, so that there is room for the reason. */
+            /* Truncate the key and the value so that the reason fits in the message. */
             (void)errmsg_set(err, METADATA_ERROR,
                              "Couldn't load metadata pair ('%.128s', '%.256s'): %s", key,
                              json_string_value(value), problem);

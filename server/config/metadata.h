@@ -9,13 +9,16 @@
 #include "kv/errmsg.h"
 
 enum {
+    /* The maximum number of metadata pairs on a node or service. */
     METADATA_PAIRS_MAX = 64,
+    /* The maximum length of a metadata key. */
     METADATA_KEY_BYTES_MAX = 128,
+    /* The maximum length of a metadata value. */
     METADATA_VALUE_BYTES_MAX = 512,
 };
 
-/* Whether an object of strings (NULL: none) keeps the rules. False with Consul's text in `err`: of
- * the first pair in order of the keys that does not. */
+/* Returns whether `object`, a JSON object of strings or NULL, is valid metadata. If it is not,
+ * `err` receives Consul's message for the first invalid pair in key order. */
 bool metadata_check(const json_t *object, struct errmsg *err);
 
 #endif

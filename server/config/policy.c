@@ -1,3 +1,5 @@
+/* Compiles the rules of an ACL policy from HCL or JSON. */
+
 #include "server/config/policy.h"
 
 #include <string.h>
@@ -7,7 +9,7 @@
 #include "server/config/hcl.h"
 #include "server/state/caller.h"
 
-/* The rules under one name at the top of a policy. */
+/* The state for parsing one top-level section of a policy, such as key_prefix. */
 struct policy_section {
     enum caller_resource resource;
     bool prefix;
@@ -15,7 +17,8 @@ struct policy_section {
     struct errmsg *err;
 };
 
-/* HCL makes a list of a block that is repeated. NULL behind the last one. */
+/* Returns the block at `position`, or NULL after the last one. `value` is a single block, or a list
+ * if the block was repeated. */
 static json_t *policy_block(json_t *value, size_t position)
 {
     return json_is_array(value) ? json_array_get(value, position) : position == 0 ? value : NULL;
@@ -41,7 +44,7 @@ static int policy_put(const struct policy_section *section, const char *name, co
                           caller_resource_names[section->resource],
                           section->prefix ? "_prefix" : "", name, key ? "list, " : "");
     }
-    /* Consul takes `operator = "Read"`, and grants nothing by it. */
+    /* Consul accepts a capitalized level such as `operator = "Read"`, but it grants nothing. */
     if (access != ACCESS_DENY && !caller_resource_is_named(section->resource) &&
         strpbrk(json_string_value(level), "READWIT") != NULL) {
         return 0;
@@ -58,7 +61,8 @@ static int policy_read_rule(const struct policy_section *section, const char *na
     const struct slice intentions = json_slice(json_find(rule, "intentions"));
     const enum caller_access access = caller_access_from(intentions);
 
-    if (!json_is_object(rule)) { /* Consul takes `key { policy = "read" }`; it grants nothing. */
+    /* Consul accepts `key { policy = "read" }` without a name, but it grants nothing. */
+    if (!json_is_object(rule)) {
         return strcasecmp(name, "policy") == 0 ? 0
                                                : policy_malformed(section, "a block for each name");
     }
@@ -102,7 +106,8 @@ static int policy_read_section(const struct policy_section *section, json_t *val
     return 0;
 }
 
-/* Returns owned, or NULL. JSON must not name a member twice: a denial could get lost. */
+/* Parses a policy and returns an owned value, or NULL on error. Duplicate JSON members are
+ * rejected, because one could silently replace a deny rule. */
 static json_t *policy_parse(struct slice text, struct errmsg *err)
 {
     struct errmsg reason;

@@ -1,5 +1,7 @@
-/* A call is two MessagePack values, a header and a body, and so is its reply; the next call comes
- * after that. A snapshot has one value each way, and the archive behind it. */
+/* Translates Consul RPC calls into HTTP requests, and HTTP responses into RPC replies. A call
+ * consists of two MessagePack values, a header and a body, and so does its reply. The next call is
+ * sent only after the reply. A snapshot exchange has one value in each direction, and the archive
+ * follows the value. */
 
 #include "server/rpc/rpc.h"
 
@@ -10,25 +12,27 @@
 #include "server/net/answer.h"
 #include "server/rpc/rpc_internal.h"
 
-/* What is refused here takes the way of all answers, too, behind a request that does nothing. */
+/* A rejected call is replaced by this harmless request, so that its error reply takes the same path
+ * as every other response. */
 #define RPC_IDLE_REQUEST "GET / HTTP/1.1\r\nHost: rpc\r\n"
 
+/* The maximum number of entries in a reply to Intention.Match. */
 enum { RPC_SMALL_BYTES = 16 * 1024, RPC_MATCHES_MAX = 1024, NS_PER_MS = 1000000 };
 
 struct call {
-    struct buffer in;  /* what has come of it */
-    size_t scanned;    /* of that, whole values */
-    uint64_t values;   /* that are still to come */
-    size_t held_bytes; /* its part of rpc->held_bytes */
+    struct buffer in;  /* the bytes of the call received so far */
+    size_t scanned;    /* the number of bytes in `in` that form complete values */
+    uint64_t values;   /* the number of values still expected */
+    size_t held_bytes; /* this call's share of rpc->held_bytes */
     uint64_t sequence;
     char name[48];
     const struct rpc_method *method;
-    struct buffer error;   /* with which it is refused */
-    struct answer *answer; /* NULL: none has begun */
+    struct buffer error;   /* the error to reply with; empty if there is none */
+    struct answer *answer; /* the HTTP response, or NULL before its first byte */
     uint16_t matches;
-    bool asked;   /* and not answered */
-    bool uploads; /* an archive follows */
-    bool told;    /* a snapshot's reply has begun */
+    bool asked;   /* The request has been issued and not yet answered. */
+    bool uploads; /* The call is a restore, so an archive follows it. */
+    bool told;    /* The header of a snapshot reply has been sent. */
 };
 
 static bool call_hold(struct rpc *rpc, struct call *call, size_t bytes)
@@ -59,7 +63,8 @@ static void call_forget(void *context, void *state, bool all)
     (void)call_hold(context, call, call->in.size);
 }
 
-/* Gathers so many values: call->values is 0 when they are there. False: they are too large. */
+/* Appends `bytes` to a call that consists of `values` values. call->values reaches 0 when the call
+ * is complete. Returns false if a memory limit is exceeded. */
 static bool call_gather(struct rpc *rpc, struct call *call, struct slice bytes, uint64_t values)
 {
     if (call->in.size == 0) {
@@ -79,7 +84,7 @@ static bool call_gather(struct rpc *rpc, struct call *call, struct slice bytes, 
     return true;
 }
 
-/* Whether this server is the one to ask; else call->error says why not. */
+/* Returns whether this server can handle the call now. If not, writes the reason to call->error. */
 static bool call_admit(const struct rpc *rpc, struct call *call, struct slice body, bool local)
 {
     const struct slice datacenter = pack_text(body, "Datacenter");
@@ -90,8 +95,8 @@ static bool call_admit(const struct rpc *rpc, struct call *call, struct slice bo
 
     if (service < needed) {
         buffer_append_text(&call->error, replica_strerror(REPLICA_ENOLEADER));
-        /* At these words an agent also drops the connection, which it would try again when we are
-         * back. */
+        /* The words "session shutdown" also make a Consul agent drop the connection. It would
+         * otherwise try to reuse the dead connection after this server restarts. */
         buffer_append_text(&call->error,
                            service == RPC_SERVES_NO_MORE ? " (session shutdown)" : "");
     } else if (!(local && datacenter.size == 0) &&
@@ -124,7 +129,7 @@ static bool call_hear(void *context, void *state, struct slice bytes, struct buf
     call->asked = true;
     call->sequence = pack_number(header, "Seq");
     call->name[0] = '\0';
-    (void)slice_copy_text(name, call->name, sizeof(call->name)); /* No method has a longer one. */
+    (void)slice_copy_text(name, call->name, sizeof(call->name)); /* Every known method name fits. */
     call->method = rpc_method_find(name, body, &call->error);
     if (call->method != NULL &&
         call_admit(context, call, body, (call->method->flags & RPC_LOCAL) != 0)) {
@@ -146,9 +151,10 @@ static bool call_hear(void *context, void *state, struct slice bytes, struct buf
     return ok;
 }
 
-/* --- replies --- */
+/* --- Replies --- */
 
-/* Gathers the answer. False: there is no memory for it. */
+/* Feeds bytes of the HTTP response to the parser. Returns false if the response is malformed or
+ * memory runs out. */
 static bool call_feed(struct call *call, struct slice bytes)
 {
     const char *problem = NULL;
@@ -163,7 +169,8 @@ static bool call_feed(struct call *call, struct slice bytes)
     return problem == NULL && !call->answer->body.failed;
 }
 
-/* Takes a failure's text for the error, unless there is one. */
+/* Uses the body or reason phrase of a failed response as the call's error, unless the call already
+ * has one. */
 static void call_fail(struct call *call)
 {
     const struct slice text = answer_body(call->answer);
@@ -173,7 +180,7 @@ static void call_fail(struct call *call)
     }
 }
 
-/* Begins a map of what replies to queries have, and `more` members. */
+/* Starts a map with Consul's query metadata. The caller must add `more` further members. */
 static void put_query_meta(const struct rpc *rpc, uint64_t index, size_t more, struct buffer *out)
 {
     msgpack_packer packer = pack_into(out);
@@ -200,7 +207,7 @@ static void put_error(const struct call *call, struct buffer *out)
     out->failed |= call->error.failed;
 }
 
-/* The JSON that the reply is made of; else call->error is set. */
+/* Returns the JSON from which the reply is built. Sets call->error if the request failed. */
 static struct slice call_outcome(struct call *call)
 {
     const struct rpc_method *method = call->method;
@@ -212,8 +219,7 @@ static struct slice call_outcome(struct call *call)
          slice_equal(json, SLICE_LITERAL("ACL not found")))) {
         return SLICE_LITERAL("null");
     }
-    /* A transaction that is rolled back, and servers that are unhealthy, are no error of the call.
-     */
+    /* A rolled-back transaction (409) and unhealthy servers (429) are results, not RPC errors. */
     if (status != 200 &&
         !((status == 409 || status == 429) && slice_starts_with(json, SLICE_LITERAL("{")))) {
         call_fail(call);
@@ -292,7 +298,7 @@ const struct http_dialect rpc_calls = {false, sizeof(struct call), call_hear, ca
                                        call_forget};
 const struct http_dialect rpc_yamux = {true, sizeof(struct call), call_hear, call_say, call_forget};
 
-/* --- snapshots --- */
+/* --- Snapshots --- */
 
 static void put_chunk(struct buffer *out, struct slice bytes)
 {

@@ -1,39 +1,44 @@
 #ifndef SERVER_RPC_RPC_H
 #define SERVER_RPC_RPC_H
 
-/* The RPC of Consul's own client agents, as dialects of the HTTP server: each call becomes the
- * request that means the same, and its answer the reply. No rule of an endpoint stands here. On the
- * loop. Source: tests/wire, recorded from Consul 1.8.7. */
+/* Serves the RPC protocol of Consul's client agents through protocol adapters for the HTTP server.
+ * Each call is translated into the equivalent HTTP request, and the response is translated into the
+ * reply, so this module contains no endpoint logic. It runs on the event loop. Source: tests/wire,
+ * recorded from Consul 1.8.7. */
 
 #include "server/http/http.h"
 
 enum {
-    RPC_CALL_BYTES_MAX = 16 * 1024 * 1024,   /* of one call; endpoints take less */
-    RPC_ANSWER_BYTES_MAX = 64 * 1024 * 1024, /* of one answer as JSON: a reply is made as a whole */
-    RPC_HELD_BYTES_MAX =
-        256 * 1024 * 1024, /* of all calls and replies under way; then only small ones are taken */
+    /* maximum size of one call; endpoints have lower limits */
+    RPC_CALL_BYTES_MAX = 16 * 1024 * 1024,
+    /* maximum size of one response as JSON, which is buffered in full */
+    RPC_ANSWER_BYTES_MAX = 64 * 1024 * 1024,
+    /* maximum memory for all calls and replies in progress; above it, only small ones are
+     * accepted */
+    RPC_HELD_BYTES_MAX = 256 * 1024 * 1024,
 };
 
-/* Calls that are not served get "No cluster leader", the one error at which agents ask another
- * server without telling their clients. */
+/* The calls that this server can currently serve. Other calls fail with "No cluster leader", the
+ * only error that makes an agent retry on another server without reporting it to its client. */
 enum rpc_service {
-    RPC_SERVES_NO_MORE, /* it stops */
+    RPC_SERVES_NO_MORE, /* no calls, because the server is shutting down */
     RPC_SERVES_NONE,
-    RPC_SERVES_STATUS, /* what needs no state */
-    RPC_SERVES_STALE,  /* and reads that allow it */
+    RPC_SERVES_STATUS, /* only calls that do not read the state */
+    RPC_SERVES_STALE,  /* status calls and stale reads */
     RPC_SERVES_ALL,
 };
 
-/* The dialects' context: a part of its owner's memory. */
+/* The context for the protocol adapters below. The caller owns its memory. */
 struct rpc {
     const char *datacenter;
     void *host;
     enum rpc_service (*service)(void *host);
     void (*freshness)(void *host, struct replica_freshness *out);
-    size_t held_bytes; /* private; 0 at first */
+    size_t held_bytes; /* private to rpc.c; must start at 0 */
 };
 
-/* For PORT_BYTE_CALLS, PORT_BYTE_YAMUX and PORT_BYTE_SNAPSHOT. */
+/* The protocol adapters for PORT_BYTE_CALLS, PORT_BYTE_YAMUX and PORT_BYTE_SNAPSHOT,
+ * respectively. */
 extern const struct http_dialect rpc_calls, rpc_yamux, rpc_snapshots;
 
 #endif

@@ -1,42 +1,46 @@
 #ifndef SERVER_RPC_RPC_INTERNAL_H
 #define SERVER_RPC_RPC_INTERNAL_H
 
-/* What each method is in HTTP. */
+/* Describes how each RPC method maps to an HTTP request. */
 
 #include "kv/buffer.h"
 
 enum rpc_flags {
-    RPC_LOCAL = 1 << 0,    /* needs no leader, and need not name the datacenter */
-    RPC_RAW = 1 << 1,      /* the body is the member's bytes */
-    RPC_TXN = 1 << 2,      /* the body is a transaction's operations */
-    RPC_ID = 1 << 3,       /* the reply is the answer's "ID" */
-    RPC_OPTIONAL = 1 << 4, /* "ACL not found" is no error, but nil */
-    RPC_LIST = 1 << 5,     /* an empty list stays one; others become nil */
-    RPC_MATCHES = 1 << 6,  /* the answer is a nil for each of Match.Entries */
-    RPC_SOURCE = 1 << 7,   /* the reply names its SourceDatacenter */
+    RPC_LOCAL = 1 << 0,    /* The method needs no leader, and the datacenter is optional. */
+    RPC_RAW = 1 << 1,      /* The request body is the raw bytes of the `body` member. */
+    RPC_TXN = 1 << 2,      /* The request body is a list of transaction operations. */
+    RPC_ID = 1 << 3,       /* The reply is the "ID" member of the response. */
+    RPC_OPTIONAL = 1 << 4, /* "ACL not found" gives a nil result instead of an error. */
+    RPC_LIST = 1 << 5,     /* An empty list stays a list instead of becoming nil. */
+    RPC_MATCHES = 1 << 6,  /* The result is one nil for each item of Match.Entries. */
+    RPC_SOURCE = 1 << 7,   /* The reply includes SourceDatacenter. */
 };
 
-/* In `request` and `error`, {A.B} stands for that text of the call, {#A} for a number, and {,A} for
- * a list of texts. */
+/* One row of the method table. `request` and `error` are templates: {A.B} expands to the string at
+ * that path in the call, {#A} to a number, and {,A} to a comma-separated list of strings. */
 struct rpc_method {
-    const char *name;    /* "Service.": all of its methods */
-    const char *when;    /* the row counts only if "A" is not zero, or if "A=text" */
-    const char *request; /* method and target; options of queries are added */
-    const char *member;  /* of the reply, which has the answer beside index and freshness; NULL: the
-                            reply is the answer */
-    const char *body;    /* what of the call is sent as JSON; "": all */
-    const char *answer;  /* JSON that takes the place of a successful answer */
-    const char *error;   /* instead of all the above */
+    const char *name; /* "Service.Method", or "Service." to match all of a service's methods */
+    /* An optional condition. "A" requires the call's member A to be nonzero or nonempty, and
+     * "A=text" requires it to equal the text. */
+    const char *when;
+    const char *request; /* the HTTP method and target; query options are appended */
+    /* The reply member that holds the response, next to the query metadata. If NULL, the response
+     * is the whole reply. */
+    const char *member;
+    const char *body;   /* the path of the call's member to send as JSON; "" sends the whole call */
+    const char *answer; /* JSON that replaces a successful response */
+    const char *error;  /* If set, the call fails with this error and no request is made. */
     unsigned flags;
 };
 
-/* The first row for this call, whose body is `call`. NULL: there is none, and Go's text is appended
- * to `error`. */
+/* Returns the first row that matches the method `name` and the call body `call`. If none matches,
+ * appends Go's error message to `error` and returns NULL. */
 const struct rpc_method *rpc_method_find(struct slice name, struct slice call,
                                          struct buffer *error);
-/* Appends the request's first line and a Host. False: a member has the wrong type. */
+/* Appends the HTTP request line and a Host header. Returns false if a member of the call has the
+ * wrong type. */
 bool rpc_put_head(struct buffer *out, const char *request, struct slice call);
-/* Appends the whole request, or else why not to `error`. */
+/* Appends the complete HTTP request to `out`. On failure, appends the reason to `error`. */
 void rpc_put_request(struct buffer *out, const struct rpc_method *method, struct slice call,
                      struct buffer *error);
 

@@ -1,3 +1,5 @@
+/* Defines the table of Consul RPC methods and builds the HTTP request for a call. */
+
 #include <inttypes.h>
 
 #include "server/base/pack.h"
@@ -11,7 +13,8 @@
 #define DELETE(target) .request = "DELETE /v1/" target
 #define KV_PUT(more) PUT("kv/{DirEnt.Key}?flags={#DirEnt.Flags}" more, "DirEnt.Value"), .flags = RPC_RAW
 #define DONE .answer = "{}"
-#define NOTHING(name) READ("internal/nothing", name) /* It blocks: else agents ask without a pause. */
+/* blocks, so that agents do not poll in a tight loop */
+#define NOTHING(name) READ("internal/nothing", name)
 #define NO_CONNECT .error = "Connect must be enabled in order to use this endpoint"
 #define MISSING(what) .error = what ": not supported by Proconsul, see docs/reference/compatibility.md"
 
@@ -99,14 +102,16 @@ static const struct rpc_method methods[] = {
     {"ACL.RoleDelete", DELETE("acl/role/{RoleID}"), .answer = "\"\""},
     {"ACL.ReplicationStatus", READ("acl/replication", NULL)},
 
-    /* What is left out on purpose. */
+    /* The remaining rows cover features that Proconsul deliberately omits. */
     {"ACL.AuthMethodList", READ("acl/auth-methods", "AuthMethods")},
     {"ACL.AuthMethodRead", READ("acl/auth-method/{AuthMethodName}", "AuthMethod")},
     {"ACL.BindingRuleList", READ("acl/binding-rules", "BindingRules"), .flags = RPC_LIST},
     {"ACL.BindingRuleRead", READ("acl/binding-rule/{BindingRuleID}", "BindingRule")},
     {"ACL.Login", .request = "POST /v1/acl/login", .body = "Auth"},
-    {"ACL.GetPolicy", .error = "ACL not found"}, /* Agents ask it until they see ACLs on all servers. */
-    {"ACL.", READ("acl/list", NULL)},            /* That says why not. */
+    /* Agents call this until they see that all servers have ACLs enabled. */
+    {"ACL.GetPolicy", .error = "ACL not found"},
+    /* This endpoint explains that legacy ACLs are not supported. */
+    {"ACL.", READ("acl/list", NULL)},
     {"ConnectCA.Roots", NOTHING("Roots")},
     {"ConnectCA.", NO_CONNECT},
     {"DiscoveryChain.", NO_CONNECT},
@@ -127,13 +132,14 @@ static const struct rpc_method methods[] = {
 
 enum { RPC_PATH_BYTES = 32, RPC_NAME_SHOWN_BYTES = 100 };
 
-/* Copies the text up to `end`, and returns its rest from there. */
+/* Copies `text` up to the character `end` into `path`. Returns a pointer to that character, or to
+ * the end of the text. */
 static const char *path_take(const char *text, char end, char path[RPC_PATH_BYTES])
 {
     const char *rest = strchrnul(text, end);
 
     (void)slice_copy_text(slice_from(text, (size_t)(rest - text)), path,
-                          RPC_PATH_BYTES); /* The table's paths fit. */
+                          RPC_PATH_BYTES); /* All paths in the table fit. */
     return rest;
 }
 
@@ -169,7 +175,8 @@ const struct rpc_method *rpc_method_find(struct slice name, struct slice call, s
     return NULL;
 }
 
-/* All that comes from the call is escaped. False: a member has the wrong type. */
+/* Expands a template and URL-escapes every value taken from the call. Returns false if a member has
+ * the wrong type. */
 static bool put_template(struct buffer *out, const char *template, struct slice call)
 {
     void (*escape)(struct buffer *, struct slice) = http_path_escape;
@@ -208,7 +215,7 @@ static void put_param(struct buffer *out, const char *before, struct slice value
     }
 }
 
-/* Which tags and which nodes a listing is of. */
+/* Appends the query parameters that filter and sort a listing: node-meta, tag, filter and near. */
 static bool put_selection(struct buffer *out, struct slice call)
 {
     struct reader it = reader_from(pack_find(call, "NodeMetaFilters"));
@@ -250,7 +257,8 @@ bool rpc_put_head(struct buffer *out, const char *request, struct slice call)
     return ok;
 }
 
-/* Operations on keys have their entry in a member of its own, where HTTP has it flat. */
+/* Converts transaction operations to JSON. RPC nests the fields of a KV operation in "DirEnt",
+ * whereas HTTP puts them next to the verb. */
 static bool put_operations(struct buffer *out, struct slice operations)
 {
     struct reader it = reader_from(operations);
@@ -261,7 +269,7 @@ static bool put_operations(struct buffer *out, struct slice operations)
         const struct slice entry = pack_find(operation, "KV.DirEnt");
 
         json_next(out);
-        if (entry.size == 1) { /* nil */
+        if (entry.size == 1) { /* The entry is nil, so this is not a KV operation. */
             it.failed |= !record_to_json(out, operation);
             continue;
         }

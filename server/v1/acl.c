@@ -1,5 +1,5 @@
-/* /v1/acl/...: tokens, policies and roles. Auth methods and binding rules answer as on a Consul
- * that has none; none can be made. */
+/* Implements the /v1/acl/ endpoints for tokens, policies and roles. Auth methods and binding rules
+ * cannot be created, and their endpoints respond like a Consul cluster that has none. */
 
 #include "server/v1/acl.h"
 
@@ -14,7 +14,8 @@
 
 enum {
     ACL_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS | HTTP_READ_BARE_404,
-    ACL_QUESTIONS_MAX = 64, /* in one request to /v1/internal/acl/authorize */
+    /* maximum number of checks in one request to /v1/internal/acl/authorize */
+    ACL_QUESTIONS_MAX = 64,
 };
 
 bool v1_acl_enabled(struct http_request *request)
@@ -39,8 +40,8 @@ static enum acl_kind kind_of(const struct http_request *request)
                                                     : ACL_TOKEN;
 }
 
-/* Whether the path ends in a UUID. False: it has answered, with `before` in front of a 500's text.
- */
+/* Parses the UUID at the end of the path into request->id. On failure, sends an error response and
+ * returns false. `before` is a prefix for the message about a malformed UUID. */
 static bool check_path_id(struct http_request *request, const char *before, const char *what)
 {
     struct errmsg err;
@@ -59,7 +60,7 @@ static bool check_path_id(struct http_request *request, const char *before, cons
     return false;
 }
 
-/* --- reading --- */
+/* --- Reading --- */
 
 static void read_start(struct http_request *request,
                        int (*run)(struct http_request *, struct store_txn *,
@@ -71,7 +72,7 @@ static void read_start(struct http_request *request,
     http_read_start(request, &spec);
 }
 
-/* `rc`: of the search for `record`. */
+/* Builds the response for one record. `rc` is the result of looking up `record`. */
 static int read_show(struct http_request *request, struct store_txn *txn, int rc,
                      const struct acl_record *record, enum acl_view view,
                      struct http_read_result *result)
@@ -120,7 +121,8 @@ static void acl_by_name(struct http_request *request)
     }
 }
 
-/* Where a token is asked about itself, Consul takes none for an unknown one. */
+/* Returns whether the request has a token, either its own or the agent's default. Consul's self and
+ * logout endpoints treat a missing token like an unknown one. */
 static bool has_token(const struct http_request *request)
 {
     return http_token_sent(request).size > 0 ||
@@ -138,7 +140,8 @@ static int run_self(struct http_request *request, struct store_txn *txn,
 
 static void acl_self(struct http_request *request)
 {
-    read_start(request, has_token(request) ? run_self : run_by_id); /* None has the empty id. */
+    /* Without a token, the lookup of the empty ID gives "ACL not found". */
+    read_start(request, has_token(request) ? run_self : run_by_id);
 }
 
 static void list_one(void *context, const struct acl_record *record)
@@ -198,8 +201,8 @@ static bool token_has(struct store_txn *txn, const struct acl_record *token,
     return has;
 }
 
-/* Consul's agents judge by themselves: a token may read its own policies and roles. The path has
- * their ids, with commas. */
+/* Lets a token read its own policies and roles, which Consul's client agents need because they
+ * authorize requests locally. The path ends with a comma-separated list of IDs. */
 static int run_own(struct http_request *request, struct store_txn *txn,
                    struct http_read_result *result)
 {
@@ -230,10 +233,10 @@ static void acl_own(struct http_request *request)
     read_start(request, run_own);
 }
 
-/* --- writing --- */
+/* --- Writing --- */
 
-/* Appends the record that request->id names: as JSON, or with `raw` as acl_encode does. False: it
- * has answered. */
+/* Appends the record with the ID request->id to `out`, as JSON, or in acl_encode's format if `raw`
+ * is set. On failure, sends an error response and returns false. */
 static bool record_fetch(struct http_request *request, bool raw, struct buffer *out)
 {
     char id[UUID_TEXT_BYTES + 1];
@@ -275,7 +278,8 @@ static void write_on_done(struct http_request *request, const struct command_res
     buffer_deinit(&json);
 }
 
-/* Draws the id, and a new token's secret, where the record has none. */
+/* Submits an ACL write. Generates a random ID, and a secret for a new token, if the record lacks
+ * them. */
 static void write_start(struct http_request *request, enum acl_verb verb, struct acl_record record,
                         void (*done)(struct http_request *, const struct command_result *))
 {
@@ -300,7 +304,8 @@ static void write_start(struct http_request *request, enum acl_verb verb, struct
     }
 }
 
-/* Whether the ids of path and body go together. False: it has answered. */
+/* Checks that the IDs in the path and the body are consistent. On failure, sends an error response
+ * and returns false. */
 static bool put_check_id(struct http_request *request, const struct acl_record *record)
 {
     const bool token = record->kind == ACL_TOKEN;
@@ -346,7 +351,8 @@ static void acl_clone(struct http_request *request)
 
     if (acl_form_read(request, ACL_TOKEN, &form) && check_path_id(request, "", "token") &&
         record_fetch(request, true, &bytes)) {
-        (void)acl_decode(buffer_slice(&bytes), &copy); /* It has just been encoded. */
+        /* The bytes were just encoded, so this cannot fail. */
+        (void)acl_decode(buffer_slice(&bytes), &copy);
         copy.id = copy.name = SLICE_EMPTY;
         copy.created_ms = wall_now_ms();
         if (form.record.description.size > 0) {
@@ -385,9 +391,10 @@ static void acl_one(struct http_request *request)
     }
 }
 
-/* --- the first token --- */
+/* --- ACL bootstrap --- */
 
-/* The number in data_dir/acl-bootstrap-reset; 0: there is none. `used`: the file is removed. */
+/* Returns the number in data_dir/acl-bootstrap-reset, or 0 if there is no such file. If `used` is
+ * set, it also removes the file. */
 static uint64_t bootstrap_reset_index(const struct http_request *request, bool used)
 {
     const char *dir = v1_of(request)->config->data_dir;
@@ -401,9 +408,9 @@ static uint64_t bootstrap_reset_index(const struct http_request *request, bool u
         return 0;
     }
     text[fread(text, 1, sizeof(text) - 1, file)] = '\0';
-    (void)fclose(file); /* Only read from. */
+    (void)fclose(file); /* The file was only read. */
     if (used) {
-        (void)unlink(path); /* If it stays, its number opens nothing any more. */
+        (void)unlink(path); /* A leftover file is harmless, because its index is now outdated. */
     }
     return strtoull(text, NULL, 10);
 }
@@ -415,7 +422,8 @@ static void bootstrap_on_done(struct http_request *request, const struct command
     write_on_done(request, result);
 }
 
-/* Anybody may ask, so what would be refused does not go into the log. */
+/* This endpoint needs no token, so a request that is bound to fail is rejected before it reaches
+ * the Raft log. */
 static void acl_bootstrap(struct http_request *request)
 {
     const struct v1 *v1 = v1_of(request);
@@ -432,7 +440,8 @@ static void acl_bootstrap(struct http_request *request)
         rc = acl_check_bootstrap(&txn, token.modify_index, &err);
         store_read_end(&txn);
     }
-    /* The first leader has yet to create it: nobody may be faster. */
+    /* The first leader may not have created the configured management token yet. No client may
+     * bootstrap ahead of it. */
     if (rc == STORE_OK && token.modify_index == 0 &&
         v1->config->acl.tokens[ACL_USE_MANAGEMENT][0] != '\0') {
         rc = errmsg_set(&err, ACL_EBOOTSTRAPPED,
@@ -446,7 +455,7 @@ static void acl_bootstrap(struct http_request *request)
     }
 }
 
-/* --- what the caller may --- */
+/* --- Permission queries --- */
 
 static int authorize_one(const struct caller *caller, const json_t *question, struct buffer *out,
                          struct errmsg *err)
@@ -509,7 +518,7 @@ static void acl_authorize(struct http_request *request)
     json_decref(questions);
 }
 
-/* --- logins through third parties, other datacenters, and the API before Consul 1.4 --- */
+/* --- Unsupported features: auth methods, replication and the ACL API before Consul 1.4 --- */
 
 static void login_list(struct http_request *request)
 {
@@ -566,12 +575,12 @@ static void acl_login(struct http_request *request)
     json_t *root = http_body_json(request, "Bad request: Failed to decode request body");
 
     if (root != NULL) {
-        http_reply_text(request, 403, SLICE_LITERAL("ACL not found")); /* the auth method */
+        http_reply_text(request, 403, SLICE_LITERAL("ACL not found")); /* No auth method exists. */
     }
     json_decref(root);
 }
 
-/* Only a token that came from a login may end itself. */
+/* Only a token that was created by a login can log out, and Proconsul has no such tokens. */
 static void acl_logout(struct http_request *request)
 {
     http_reply_error(request, 403, has_token(request) ? "Permission denied" : "ACL not found");

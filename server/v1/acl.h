@@ -1,12 +1,13 @@
 #ifndef SERVER_V1_ACL_H
 #define SERVER_V1_ACL_H
 
-/* Tokens, policies and roles as JSON, in and out. Source: tests/conformance/http-acl. */
+/* Converts ACL tokens, policies and roles to and from JSON. Source: tests/conformance/http-acl. */
 
 #include "server/state/acl.h"
 #include "server/v1/v1.h"
 
-/* What a client sent. It starts zeroed; `record` borrows from the rest. */
+/* A parsed request body. Initialize it to zero and release it with acl_form_deinit. `record`
+ * borrows from the other fields. */
 struct acl_form {
     struct acl_record record;
     json_t *root;
@@ -16,23 +17,26 @@ struct acl_form {
     struct buffer packed[6];
 };
 
-/* Reads the body into the texts of form->record. False: it has answered with a 400. */
+/* Parses the request body and fills the string fields of form->record. On failure, sends a 400
+ * response and returns false. */
 bool acl_form_read(struct http_request *request, enum acl_kind kind, struct acl_form *form);
-/* Checks what can be checked without the store, and fills in the record's lists and times. Returns
- * 0, or -1 with Consul's text. */
+/* Validates everything that does not need the store, and fills the record's lists and timestamps.
+ * Returns 0, or -1 with Consul's message in `err`. */
 int acl_form_check(struct acl_form *form, enum acl_verb verb, struct errmsg *err);
-/* Its second half alone: compiles the rules, and fills in the lists. */
+/* Compiles the rules and fills the record's lists, which is the second half of acl_form_check.
+ * Returns 0, or -1 with a message in `err`. */
 int acl_form_pack(struct acl_form *form, struct errmsg *err);
+/* Frees the memory that `form` owns. It is safe to call after a failure and on a zeroed form. */
 void acl_form_deinit(struct acl_form *form);
 
 enum acl_view {
     ACL_VIEW_WHOLE,
-    ACL_VIEW_HIDDEN,    /* "<hidden>" for a secret */
-    ACL_VIEW_LISTED,    /* no secret, no rules */
-    ACL_VIEW_BOOTSTRAP, /* the secret as "ID", too */
+    ACL_VIEW_HIDDEN,    /* shows "<hidden>" instead of the secret */
+    ACL_VIEW_LISTED,    /* omits the secret and the rules */
+    ACL_VIEW_BOOTSTRAP, /* also shows the secret as "ID" */
 };
-/* Appends the object. Links get the names that they have in `txn`; those to nothing are left out.
- */
+/* Appends the record as a JSON object. Linked policies and roles are shown with their current names
+ * in `txn`, and links to deleted ones are omitted. A failed allocation sets `out->failed`. */
 void acl_put_record(struct buffer *out, struct store_txn *txn, const struct acl_record *record,
                     enum acl_view view);
 

@@ -114,7 +114,7 @@ proconsul_module(base SOURCES server/base/*.c LINK kv PkgConfig::LIBUV PkgConfig
 # Pure as well: the gossip protocol without its sockets.
 proconsul_module(gossip SOURCES server/gossip/gossip*.c server/gossip/keyring.c LINK base PkgConfig::OPENSSL PkgConfig::ZLIB)
 proconsul_module(config SOURCES server/config/*.c LINK state base)
-proconsul_module(server SOURCES server/server*.c server/client*.c server/host*.c server/process.c server/reconcile*.c server/mirror*.c server/agent/*.c server/cli/*.c server/explain/*.c server/gossip/[emprs]*.c server/http/*.c
+proconsul_module(server SOURCES server/role/*.c server/daemon/*.c server/reconcile/*.c server/mirror/*.c server/agent/*.c server/cli/*.c server/explain/*.c server/gossip/[emprs]*.c server/http/*.c
                                 server/json/*.c server/net/*.c server/replica/*.c server/rpc/*.c server/snapshot/*.c server/v1/*.c
                  LINK config dns state session raft gossip base llhttp PkgConfig::CARES PkgConfig::OPENSSL PkgConfig::ZLIB)
 

@@ -4,9 +4,9 @@
 
 #include "server/agent/agent.h"
 #include "server/cli/cli.h"
-#include "server/client.h"
 #include "server/config/config.h"
-#include "server/server.h"
+#include "server/role/client.h"
+#include "server/role/server.h"
 
 static void cli_agent_usage(FILE *out)
 {

@@ -3,7 +3,7 @@
 
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
-#include "server/server.h"
+#include "server/role/server.h"
 
 int cli_version(const struct cli_call *call)
 {

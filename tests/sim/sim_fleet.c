@@ -2,9 +2,9 @@
  *
  * Machines die, leave, are made anew under their old name, take another name or hand theirs on, and
  * a backup from another life of the cluster is restored. The state machine and the leader's rules
- * (server/reconcile_rules.h) are the real ones, on a real store; Raft is taken to work, membership
- * and the agents on the machines do here what theirs do. Every machine has a database beside its
- * server, whose service and sessions go through it.
+ * (server/reconcile/reconcile_rules.h) are the real ones, on a real store; Raft is taken to work,
+ * membership and the agents on the machines do here what theirs do. Every machine has a database
+ * beside its server, whose service and sessions go through it.
  *
  * Checked all the time: a living member is in the catalog under its id, passing, even if one server
  * gets no answer from it; nobody is named whose check nobody runs; who was critical and is back
@@ -15,7 +15,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/reconcile_rules.h"
+#include "server/reconcile/reconcile_rules.h"
 #include "server/state/command.h"
 #include "tests/sim/sim_full.h"
 

@@ -5,7 +5,7 @@
  * after cmocka.h. */
 
 #include "server/agent/agent_internal.h"
-#include "server/server_agent.h"
+#include "server/role/server_agent.h"
 #include "tests/unit/http_fixture.h"
 
 struct fixture {

@@ -10,8 +10,8 @@
 
 #include "tests/unit/http_client.h"
 
-#include "server/client_catalog.h"
 #include "server/net/port.h"
+#include "server/role/client_catalog.h"
 
 struct agents_host {
     struct http_fixture http;

@@ -11,7 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "server/mirror.h"
+#include "server/mirror/mirror.h"
 #include "server/state/catalog.h"
 #include "server/state/catalog_health.h"
 #include "server/state/command.h"

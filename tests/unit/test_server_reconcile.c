@@ -9,7 +9,7 @@
 #include <cmocka.h>
 
 #include "server/gossip/membership.h"
-#include "server/reconcile.h"
+#include "server/reconcile/reconcile.h"
 #include "tests/unit/http_fixture.h"
 
 /* --- a membership that is a list --- */

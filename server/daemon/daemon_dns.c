@@ -1,0 +1,282 @@
+#include "server/daemon/daemon_dns.h"
+
+#include <assert.h>
+#include <stddef.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/base/log.h"
+#include "server/base/random.h"
+#include "server/daemon/daemon.h"
+#include "server/daemon/daemon_recursors.h"
+#include "server/net/activation.h"
+
+enum { METRICS_MS = 1000 /* between looks at the responder's numbers */ };
+
+/* Totals of dns_stats. */
+static const struct {
+    enum metric metric;
+    size_t offset;
+} dns_metrics[] = {
+    {METRIC_DNS_CONFIRMED, offsetof(struct dns_stats, confirmed)},
+    {METRIC_DNS_DOMAIN_QUERIES, offsetof(struct dns_stats, domain_queries)},
+    {METRIC_DNS_DROPPED, offsetof(struct dns_stats, silent)},
+    {METRIC_DNS_FORMERR, offsetof(struct dns_stats, rcodes[1])},
+    {METRIC_DNS_NOERROR, offsetof(struct dns_stats, rcodes[0])},
+    {METRIC_DNS_NOTIMP, offsetof(struct dns_stats, rcodes[4])},
+    {METRIC_DNS_NXDOMAIN, offsetof(struct dns_stats, rcodes[3])},
+    {METRIC_DNS_PTR_QUERIES, offsetof(struct dns_stats, reverse_queries)},
+    {METRIC_DNS_RECURSOR_FAILURES, offsetof(struct dns_stats, forward_failures)},
+    {METRIC_DNS_RECURSOR_QUERIES, offsetof(struct dns_stats, forwarded)},
+    {METRIC_DNS_RECURSOR_REFUSED, offsetof(struct dns_stats, forward_refused)},
+    {METRIC_DNS_REFUSED, offsetof(struct dns_stats, rcodes[5])},
+    {METRIC_DNS_SERVFAIL, offsetof(struct dns_stats, rcodes[2])},
+    {METRIC_DNS_STALE_QUERIES, offsetof(struct dns_stats, stale)},
+    {METRIC_DNS_TCP_CONNECTIONS, offsetof(struct dns_stats, tcp_connections)},
+    {METRIC_DNS_TCP_DROPPED, offsetof(struct dns_stats, tcp_dropped)},
+    {METRIC_DNS_TCP_QUERIES, offsetof(struct dns_stats, tcp_queries)},
+    {METRIC_DNS_TCP_REFUSED, offsetof(struct dns_stats, tcp_refused)},
+    {METRIC_DNS_TRUNCATED, offsetof(struct dns_stats, truncated)},
+    {METRIC_DNS_UDP_QUERIES, offsetof(struct dns_stats, udp_queries)},
+    {METRIC_DNS_UNCONFIRMED, offsetof(struct dns_stats, unconfirmed)},
+};
+
+struct host_dns {
+    struct host *host;
+    struct host_dns_source source;
+    struct dns_server *server;
+    uv_timer_t timer;
+    uv_async_t async; /* a DNS thread wants the store confirmed */
+    struct host_recursors *recursors;
+    uint64_t confirming; /* the ticket up to which the source confirms; 0: it does not */
+    uint64_t metrics_ms; /* when the metrics are due */
+    struct dns_times domain_times, reverse_times; /* as the metrics know them */
+    unsigned handles;                             /* open */
+};
+
+static uint64_t dns_total(const struct dns_stats *stats, size_t index)
+{
+    uint64_t total;
+
+    memcpy(&total, (const char *)stats + dns_metrics[index].offset, sizeof(total));
+    return total;
+}
+
+/* The times as samples: their number and sum are exact, how they are spread is so to a factor of
+ * two. `seen` is what was told before. */
+static void dns_tell_times(struct metrics *metrics, int metric, const struct dns_times *now,
+                           struct dns_times *seen)
+{
+    double weight = 0;
+
+    for (size_t i = 0; i < DNS_TIMES; i++) {
+        weight += (double)(now->counts[i] - seen->counts[i]) * (double)(UINT64_C(1) << i);
+    }
+    const double scale = weight > 0 ? (double)(now->sum_ns - seen->sum_ns) / weight : 0;
+
+    for (size_t i = 0; i < DNS_TIMES; i++) {
+        metrics_samples(metrics, metric, scale * (double)(UINT64_C(1) << i) / 1e6,
+                        now->counts[i] - seen->counts[i]);
+    }
+    *seen = *now;
+}
+
+static void dns_tell_metrics(struct host_dns *dns)
+{
+    struct metrics *metrics = dns->host->metrics;
+    struct dns_stats stats;
+
+    dns_server_stats(dns->server, &stats);
+    metrics_count_total(metrics, METRIC_DNS_QUERIES, stats.udp_queries + stats.tcp_queries);
+    dns_tell_times(metrics, METRIC_DNS_DOMAIN_QUERY, &stats.domain_times, &dns->domain_times);
+    dns_tell_times(metrics, METRIC_DNS_PTR_QUERY, &stats.reverse_times, &dns->reverse_times);
+    if (stats.age_known) {
+        metrics_gauge(metrics, METRIC_DNS_STALENESS, (double)stats.age_ms);
+    }
+    metrics_gauge(metrics, METRIC_DNS_TCP_OPEN, (double)stats.tcp_open);
+    for (size_t i = 0; i < sizeof(dns_metrics) / sizeof(dns_metrics[0]); i++) {
+        metrics_count_total(metrics, (int)dns_metrics[i].metric, dns_total(&stats, i));
+    }
+}
+
+static void dns_on_timer(uv_timer_t *timer)
+{
+    struct host_dns *dns = timer->data;
+    const uint64_t now_ms = uv_now(timer->loop);
+
+    dns->source.tick(dns->source.context, dns->server);
+    host_recursors_tick(dns->recursors, dns->server);
+    if (now_ms >= dns->metrics_ms) {
+        dns->metrics_ms = now_ms + METRICS_MS;
+        dns_tell_metrics(dns);
+    }
+}
+
+/* --- confirmations --- */
+
+static void dns_on_async(uv_async_t *async)
+{
+    struct host_dns *dns = async->data;
+
+    if (dns->confirming == 0) {
+        /* Take the ticket before the source begins: it covers all requests up to now. */
+        dns->confirming = dns_server_confirm_wanted(dns->server);
+        dns->source.confirm(dns->source.context);
+    }
+}
+
+void host_dns_confirmed(struct host_dns *dns, bool good)
+{
+    const uint64_t wanted = dns->confirming;
+
+    assert(wanted != 0);
+    dns->confirming = 0;
+    if (good) {
+        dns_server_set_fresh(dns->server, uv_hrtime() / 1000000); /* DNS reads the same clock. */
+    }
+    dns_server_confirm(dns->server, wanted, good);
+    /* Confirm newer requests on the loop's next turn, since the source may have called this. */
+    if (dns_server_confirm_wanted(dns->server) > wanted) {
+        (void)uv_async_send(&dns->async); /* fails on closed handles only */
+    }
+}
+
+/* From a DNS thread. */
+static void dns_confirm(void *context)
+{
+    struct host_dns *dns = context;
+
+    (void)uv_async_send(&dns->async); /* fails on closed handles only */
+}
+
+/* --- life --- */
+
+static int dns_open_handles(struct host_dns *dns, struct errmsg *err)
+{
+    uv_loop_t *loop = dns->host->loop;
+
+    if (uv_async_init(loop, &dns->async, dns_on_async) != 0) {
+        return errmsg_set(err, -1, "cannot start DNS: no event handle");
+    }
+    (void)uv_timer_init(loop, &dns->timer); /* cannot fail */
+    dns->async.data = dns;
+    dns->timer.data = dns;
+    dns->handles = 2;
+    uv_unref((uv_handle_t *)&dns->async);
+    uv_unref((uv_handle_t *)&dns->timer);
+    return 0;
+}
+
+static void dns_on_closed(uv_handle_t *handle)
+{
+    struct host_dns *dns = handle->data;
+
+    assert(dns->handles > 0);
+    dns->handles--;
+    if (dns->handles == 0) {
+        free(dns);
+    }
+}
+
+static int dns_take_socket(int type, const struct sockaddr *address)
+{
+    return activation_take("dns", type, address);
+}
+
+/* Starts the responder itself. */
+static int dns_serve(struct host_dns *dns, struct errmsg *err)
+{
+    const struct config *config = dns->host->config;
+    const char *list = config->dns_address != NULL ? config->dns_address : config->client_addr;
+    char words[DNS_ADDRESSES_MAX * 64];
+    char *rest = words;
+    struct dns_config from = config->dns;
+    struct dns_options options = {
+        .store = dns->source.store,
+        .config = &from,
+        .port = (uint16_t)config->dns_port,
+        .threads = config->dns_threads,
+        .confirm = dns_confirm,
+        .context = dns,
+        .mirror = dns->source.mirror,
+        .absent = dns->source.absent,
+        .take_socket = dns_take_socket,
+    };
+
+    (void)snprintf(words, sizeof(words), "%s", list);
+    for (char *word = strtok_r(words, " \t\n", &rest); word != NULL;
+         word = strtok_r(NULL, " \t\n", &rest)) {
+        assert(options.address_count < DNS_ADDRESSES_MAX); /* config_load checked it */
+        options.addresses[options.address_count++] = word;
+    }
+    host_recursors_take(dns->recursors, &from);
+    random_bytes(&options.seed, sizeof(options.seed));
+    return dns_server_start(&options, &dns->server, err);
+}
+
+int host_dns_start(struct host *host, const struct host_dns_source *source, struct host_dns **out,
+                   struct errmsg *err)
+{
+    if (host->config->dns_port < 0) {
+        return 0;
+    }
+    struct host_dns *dns = calloc(1, sizeof(*dns));
+
+    assert(source->store != NULL);
+    if (dns == NULL) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    dns->host = host;
+    dns->source = *source;
+    dns->recursors = host_recursors_new(host->loop);
+    if (dns->recursors == NULL || dns_open_handles(dns, err) != 0) {
+        const int rc = dns->recursors == NULL ? errmsg_set(err, -1, "out of memory") : -1;
+
+        host_recursors_free(dns->recursors);
+        free(dns);
+        return rc;
+    }
+    if (dns_serve(dns, err) != 0) {
+        host_dns_stop(dns);
+        return -1;
+    }
+    (void)uv_timer_start(&dns->timer, dns_on_timer, 0, source->tick_ms);
+    *out = dns;
+    return 0;
+}
+
+struct dns_server *host_dns_server(const struct host_dns *dns)
+{
+    return dns == NULL ? NULL : dns->server;
+}
+
+void host_dns_reload(struct host_dns *dns, const struct config *config)
+{
+    struct dns_config to = config->dns;
+
+    if (dns == NULL) {
+        return;
+    }
+    const struct dns_config *old = &dns->host->config->dns;
+
+    to.domain = old->domain;
+    to.alt_domain = old->alt_domain;
+    to.datacenter = old->datacenter;
+    host_recursors_take(dns->recursors, &to);
+    if (dns_server_reload(dns->server, &to) != 0) {
+        log_write(LOG_ERROR, "agent", "Reload of DNS failed, it goes on as before");
+    }
+}
+
+void host_dns_stop(struct host_dns *dns)
+{
+    if (dns == NULL) {
+        return;
+    }
+    host_recursors_free(dns->recursors);
+    dns_server_stop(dns->server);
+    dns->server = NULL;
+    uv_close((uv_handle_t *)&dns->timer, dns_on_closed);
+    uv_close((uv_handle_t *)&dns->async, dns_on_closed);
+}

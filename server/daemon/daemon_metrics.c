@@ -1,0 +1,183 @@
+/* The process's metrics: made as configured, and those that are read off its parts. */
+
+#include <limits.h>
+#include <malloc.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "server/base/monitor.h"
+#include "server/base/usage.h"
+#include "server/daemon/daemon_internal.h"
+
+enum { STATSD_PORT = 8125, STATSD_PACKET_BYTES = 1400 };
+
+static bool statsd_is_fed(const struct config *config)
+{
+    return config->statsd_addresses[0][0] != '\0' || config->statsd_addresses[1][0] != '\0';
+}
+
+int host_metrics_start(struct host *host, struct errmsg *err)
+{
+    const struct config *config = host->config;
+    char hostname[HOST_NAME_MAX + 1] = "";
+    struct metrics_options options = {
+        .prefix = config->metrics_prefix,
+        .node = config->node_name,
+        .filter_default = config->metrics_filter_default,
+        .filters = (const char *const *)config->metrics_filters,
+        .filter_count = config->metrics_filter_count,
+    };
+
+    /* Consul's rule: no host name while nobody but /v1/agent/metrics asks. */
+    if ((config->prometheus_retention_ns > 0 || statsd_is_fed(config)) &&
+        !config->metrics_disable_hostname) {
+        (void)gethostname(hostname, sizeof(hostname) - 1); /* else there is none */
+        options.hostname = hostname[0] == '\0' ? NULL : hostname;
+    }
+    if (metrics_new(&options, uv_hrtime() / 1000000, &host->metrics) != 0) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    return 0;
+}
+
+static void metrics_read_runtime(struct metrics *metrics)
+{
+    const struct mallinfo2 heap = mallinfo2();
+    struct usage usage;
+
+    usage_read(&usage);
+    metrics_gauge(metrics, METRIC_RUNTIME_ALLOC_BYTES, (double)(heap.uordblks + heap.hblkhd));
+    metrics_gauge(metrics, METRIC_RUNTIME_SYS_BYTES, (double)(heap.arena + heap.hblkhd));
+    metrics_gauge(metrics, METRIC_RUNTIME_OPEN_FILES, usage.open_fds);
+    metrics_gauge(metrics, METRIC_RUNTIME_NUM_THREADS, usage.threads);
+    metrics_gauge(metrics, METRIC_RUNTIME_RSS_BYTES, usage.resident_bytes);
+    metrics_gauge(metrics, METRIC_RUNTIME_CPU_SECONDS, usage.cpu_seconds);
+}
+
+static void metrics_read_members(const struct host *host)
+{
+    size_t alive = 0, failed = 0;
+
+    for (size_t i = 0; i < membership_count(host->membership); i++) {
+        const enum member_status status = membership_at(host->membership, i)->status;
+
+        alive += status == MEMBER_ALIVE ? 1 : 0;
+        failed += status == MEMBER_FAILED ? 1 : 0;
+    }
+    metrics_gauge(host->metrics, METRIC_MEMBERS_ALIVE, (double)alive);
+    metrics_gauge(host->metrics, METRIC_MEMBERS_FAILED, (double)failed);
+}
+
+void host_metrics_read(struct host *host)
+{
+    metrics_read_runtime(host->metrics);
+    metrics_read_members(host);
+    host_certificates_watch(host);
+    host->role->read_metrics(host->owner);
+    http_server_metrics(host->http);
+    metrics_gauge(host->metrics, METRIC_MONITOR_CLIENTS, (double)monitor_count(host->monitor));
+}
+
+/* --- statsd --- */
+
+/* The lines of one interval, while the receiver's name is resolved. */
+struct statsd_batch {
+    uv_getaddrinfo_t resolve;
+    struct host *host;
+    struct buffer lines;
+};
+
+/* What the network does not take is lost, as statsd has it. */
+static void statsd_on_resolved(uv_getaddrinfo_t *resolve, int status, struct addrinfo *found)
+{
+    struct statsd_batch *batch = resolve->data;
+    const struct addrinfo *to = found;
+
+    while (to != NULL && to->ai_family != AF_INET && to->ai_next != NULL) {
+        to = to->ai_next; /* As Go: no answer would tell that nobody listens at ::1. */
+    }
+    const int fd =
+        to == NULL ? -1 : socket(to->ai_family, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    struct slice rest = buffer_slice(&batch->lines);
+    const char *end;
+
+    while (fd >= 0 &&
+           (end = memrchr(rest.data, '\n',
+                          rest.size < STATSD_PACKET_BYTES ? rest.size : STATSD_PACKET_BYTES)) !=
+               NULL) {
+        const size_t size = (size_t)(end + 1 - rest.data);
+
+        (void)sendto(fd, rest.data, size, 0, to->ai_addr, to->ai_addrlen);
+        rest = slice_from(end + 1, rest.size - size);
+    }
+    if (fd >= 0) {
+        (void)close(fd);
+    } else {
+        log_write(LOG_WARN, "agent", "cannot send metrics to statsd: error=\"%s\"",
+                  uv_strerror(status < 0 ? status : UV_EMFILE));
+    }
+    batch->host->statsd_batches--;
+    uv_freeaddrinfo(found);
+    buffer_deinit(&batch->lines);
+    free(batch);
+}
+
+static void statsd_send(struct host *host, const char *address, const char *tags)
+{
+    const struct addrinfo hints = {.ai_socktype = SOCK_DGRAM};
+    struct statsd_batch *batch = address[0] == '\0' ? NULL : calloc(1, sizeof(*batch));
+    char name[CONFIG_HOST_BYTES_MAX + 1], service[8];
+    uint16_t port;
+    int rc = UV_EINVAL;
+
+    if (batch == NULL) {
+        return;
+    }
+    batch->host = host;
+    batch->resolve.data = batch;
+    host->statsd_batches++;
+    metrics_put_statsd(host->metrics, tags, &batch->lines);
+    if (link_split_address(address, STATSD_PORT, name, sizeof(name), &port)) {
+        (void)snprintf(service, sizeof(service), "%u", port);
+        rc = uv_getaddrinfo(host->loop, &batch->resolve, statsd_on_resolved, name, service, &hints);
+    }
+    if (rc != 0) {
+        statsd_on_resolved(&batch->resolve, rc, NULL);
+    }
+}
+
+static void statsd_feed(struct host *host)
+{
+    const struct config *config = host->config;
+    struct buffer tags = {0};
+
+    for (size_t i = 0; i < json_array_size(config->statsd_tags); i++) {
+        buffer_printf(&tags, "%s%s", i > 0 ? "," : "",
+                      json_string_value(json_array_get(config->statsd_tags, i)));
+    }
+    buffer_append_char(&tags, '\0');
+    if (!tags.failed && host->statsd_batches == 0) { /* Else a name server hangs. */
+        statsd_send(host, config->statsd_addresses[0], NULL);
+        statsd_send(host, config->statsd_addresses[1], tags.data);
+    }
+    buffer_deinit(&tags);
+}
+
+void host_metrics_tick(struct host *host, uint64_t now_ms)
+{
+    if (!metrics_is_due(host->metrics, now_ms)) {
+        return;
+    }
+    /* A client agent has only gauges to read, and does so when somebody wants them. */
+    if (host->config->server || statsd_is_fed(host->config) ||
+        !LIST_EMPTY(&host->v1.metrics_streams)) {
+        host_metrics_read(host);
+    } else {
+        host_certificates_watch(host);
+    }
+    metrics_turn(host->metrics, now_ms, (int64_t)time(NULL));
+    v1_metrics_turned(&host->v1);
+    statsd_feed(host);
+}

@@ -1,0 +1,183 @@
+/* `watches` of the configuration. Each is a process, `proconsul watch -plan`, which asks this agent
+ * as any client would: so ACLs count for it, and no handler can hold the loop up. */
+
+#include <signal.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/resource.h>
+#include <unistd.h>
+
+#include "server/daemon/daemon_internal.h"
+
+#define WATCH_LOG "agent.watch"
+
+enum { WATCH_RESTART_MS = 5000, WATCH_LINE_BYTES = 1024 };
+
+struct host_watch {
+    struct host_watch *next;
+    char *input;   /* owned */
+    size_t number; /* its place in the configuration */
+    uv_process_t process;
+    uv_pipe_t output;  /* its own, and its handlers' */
+    unsigned handles;  /* of the two, that are not closed */
+    uint64_t start_ms; /* not before */
+    bool dismissed;    /* it is in no list, and freed with its handles */
+    char line[WATCH_LINE_BYTES];
+};
+
+static void watch_release(struct host_watch *watch)
+{
+    if (watch->dismissed && watch->handles == 0) {
+        free(watch->input);
+        free(watch);
+    }
+}
+
+static void watch_on_closed(uv_handle_t *handle)
+{
+    struct host_watch *watch = handle->data;
+
+    watch->handles--;
+    watch_release(watch);
+}
+
+static void watch_on_exit(uv_process_t *process, int64_t status, int signal_number)
+{
+    struct host_watch *watch = process->data;
+
+    if (!watch->dismissed) {
+        log_write(LOG_ERROR, WATCH_LOG,
+                  "a watch has ended, and is started again: watch=%zu status=%lld signal=%d",
+                  watch->number, (long long)status, signal_number);
+    }
+    uv_close((uv_handle_t *)process, watch_on_closed);
+    uv_close((uv_handle_t *)&watch->output, watch_on_closed);
+}
+
+static void watch_on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *out)
+{
+    struct host_watch *watch = handle->data;
+
+    (void)suggested;
+    *out = uv_buf_init(watch->line, sizeof(watch->line) - 1);
+}
+
+/* What handlers say may be the value of a key: as in Consul, only the level debug has it. */
+static void watch_on_output(uv_stream_t *stream, ssize_t count, const uv_buf_t *buffer)
+{
+    const struct host_watch *watch = stream->data;
+    char *rest = NULL;
+
+    if (count <= 0) {
+        return;
+    }
+    buffer->base[count] = '\0';
+    for (char *line = strtok_r(buffer->base, "\n", &rest); line != NULL;
+         line = strtok_r(NULL, "\n", &rest)) {
+        const bool fault =
+            strncmp(line, "Error ", 6) == 0 || strncmp(line, "consul.watch: ", 14) == 0;
+
+        log_write(fault ? LOG_ERROR : LOG_DEBUG, WATCH_LOG, "%s: watch=%zu", line, watch->number);
+    }
+}
+
+/* The plan may have a token: it travels in a file without a name, not among the arguments. */
+static void watch_start(const struct host *host, struct host_watch *watch)
+{
+    char name[] = "proconsul", command[] = "watch", option[] = "-plan";
+    const int input = memfd_create("plan", MFD_CLOEXEC);
+    const size_t size = strlen(watch->input);
+    uv_stdio_container_t stdio[] = {
+        {UV_INHERIT_FD, {.fd = input}},
+        {UV_IGNORE, {NULL}},
+        {UV_CREATE_PIPE | UV_WRITABLE_PIPE, {(uv_stream_t *)&watch->output}}};
+    const uv_process_options_t options = {.exit_cb = watch_on_exit,
+                                          .file = "/proc/self/exe",
+                                          .args = (char *[]){name, command, option, NULL},
+                                          .stdio_count = 3,
+                                          .stdio = stdio};
+    struct rlimit files;
+
+    watch->start_ms = uv_now(host->loop) + WATCH_RESTART_MS;
+    if (input >= 0 && pwrite(input, watch->input, size, 0) == (ssize_t)size) {
+        (void)uv_pipe_init(host->loop, &watch->output, 0); /* Never fails. */
+        watch->handles = 2;
+        watch->process.data = watch->output.data = watch;
+        const int rc = uv_spawn(host->loop, &watch->process, &options);
+
+        if (rc != 0) {
+            watch_on_exit(&watch->process, rc, 0);
+        } else {
+            (void)uv_read_start((uv_stream_t *)&watch->output, watch_on_alloc, watch_on_output);
+        }
+        if (rc == 0 && host->open_files_before > 0 && getrlimit(RLIMIT_NOFILE, &files) == 0) {
+            files.rlim_cur = host->open_files_before; /* as for script checks */
+            (void)prlimit(watch->process.pid, RLIMIT_NOFILE, &files, NULL);
+        }
+    }
+    if (input >= 0) {
+        (void)close(input);
+    }
+}
+
+void host_watches_tick(struct host *host)
+{
+    for (struct host_watch *watch = host->watches; watch != NULL; watch = watch->next) {
+        if (watch->handles == 0 && uv_now(host->loop) >= watch->start_ms) {
+            watch_start(host, watch);
+        }
+    }
+}
+
+/* The options with which a client reaches this agent. Returns owned. */
+static json_t *watch_options(const struct host *host, const struct config_tls *tls)
+{
+    const struct config *config = host->config;
+    const bool plain = config->http_port >= 0;
+    const char *all = !plain                         ? host->https.addresses
+                      : config->http_address != NULL ? config->http_address
+                                                     : config->client_addr;
+    const char *first = all + strspn(all, " \t");
+    const int size = (int)strcspn(first, " \t");
+    const bool v6 = memchr(first, ':', (size_t)size) != NULL;
+
+    /* Linux takes "any address" for this host. */
+    return json_pack("[o, o, o]",
+                     json_sprintf("-http-addr=http%s://%s%.*s%s:%d", plain ? "" : "s",
+                                  v6 ? "[" : "", size, first, v6 ? "]" : "",
+                                  plain ? config->http_port : config->https_port),
+                     json_sprintf("-client-cert=%s", tls->cert_file != NULL ? tls->cert_file : ""),
+                     json_sprintf("-client-key=%s", tls->key_file != NULL ? tls->key_file : ""));
+}
+
+void host_watches_set(struct host *host, const struct config *config)
+{
+    while (host->watches != NULL) {
+        struct host_watch *watch = host->watches;
+
+        host->watches = watch->next;
+        watch->dismissed = true;
+        if (watch->handles > 0 && uv_is_active((uv_handle_t *)&watch->process)) {
+            (void)uv_process_kill(&watch->process, SIGKILL); /* Its handler gets SIGTERM. */
+        }
+        watch_release(watch);
+    }
+    for (size_t i = 0; config != NULL && i < json_array_size(config->watches); i++) {
+        json_t *input =
+            json_pack("{s:O, s:o, s:i}", "plan", json_array_get(config->watches, i), "options",
+                      watch_options(host, &config->tls_https), "parent", (int)getpid());
+        struct host_watch *watch = calloc(1, sizeof(*watch));
+
+        if (watch == NULL || (watch->input = json_dumps(input, 0)) == NULL) {
+            log_write(LOG_ERROR, WATCH_LOG, "no memory for a watch; reload: watch=%zu", i);
+            free(watch);
+        } else {
+            watch->number = i;
+            watch->next = host->watches;
+            host->watches = watch;
+        }
+        json_decref(input);
+    }
+    host_watches_tick(host);
+}

@@ -1,0 +1,444 @@
+#include "server/daemon/process.h"
+
+#include <assert.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <link.h>
+#include <malloc.h>
+#include <poll.h>
+#include <pthread.h>
+#include <signal.h>
+#include <stddef.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <sys/resource.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/un.h>
+#include <unistd.h>
+#include <uv.h>
+
+#include "server/base/log.h"
+#include "server/base/random.h"
+#include "server/base/version.h"
+
+enum {
+    PROCESS_STOP_MS_MAX = 10 * 1000,     /* for the parts of a server to stop: a disk may hang */
+    PROCESS_MAPPED_BYTES_MIN = 1 << 20,  /* what is as large is mapped, and unmapped when freed */
+    PROCESS_TABLE_BYTES_MIN = 1 << 14,   /* the same while the process starts */
+    PROCESS_TRIMMED_BYTES_MIN = 1 << 19, /* free at the heap's end: is given back */
+    PROCESS_ARENAS_MAX = 2,              /* the loop's, and one for all other threads */
+    PROCESS_OPEN_FILES_WARN = 4096 /* fewer are too few for the connections that are allowed */
+};
+
+/* --- before the loop --- */
+
+/* glibc raises both bounds to the largest block that was ever freed, and gives each thread a heap
+ * of its own: after one long listing or snapshot in each of them, tens of MiB would stay. */
+void process_tame_allocator(bool started)
+{
+#ifdef __GLIBC__
+    /* The tables that the start allocates are mostly never used. Mapped, they are not even zeroed.
+     */
+    (void)mallopt(M_MMAP_THRESHOLD, started ? PROCESS_MAPPED_BYTES_MIN : PROCESS_TABLE_BYTES_MIN);
+    (void)mallopt(M_TRIM_THRESHOLD, PROCESS_TRIMMED_BYTES_MIN);
+    (void)mallopt(M_ARENA_MAX, PROCESS_ARENAS_MAX);
+    (void)mallopt(M_TOP_PAD, started ? PROCESS_TRIMMED_BYTES_MIN / 4 : 0);
+#else
+    (void)started;
+#endif
+}
+
+void process_trim(void)
+{
+#ifdef __GLIBC__
+    (void)malloc_trim(0);
+#endif
+}
+
+static int process_drop_object(struct dl_phdr_info *object, size_t size, void *context)
+{
+    const uintptr_t page = (uintptr_t)sysconf(_SC_PAGESIZE);
+
+    (void)size;
+    (void)context;
+    for (size_t i = 0; i < object->dlpi_phnum; i++) {
+        const ElfW(Phdr) *part = &object->dlpi_phdr[i];
+        const uintptr_t begin = (object->dlpi_addr + part->p_vaddr) & ~(page - 1);
+        const uintptr_t end = object->dlpi_addr + part->p_vaddr + part->p_memsz;
+
+        /* Never what may have been written: that would come back as it is in the file. */
+        if (part->p_type == PT_LOAD && (part->p_flags & PF_W) == 0) {
+            (void)madvise((void *)begin, end - begin, MADV_DONTNEED); /* Else they stay. */
+        }
+    }
+    return 0;
+}
+
+void process_drop_start(void)
+{
+    (void)dl_iterate_phdr(process_drop_object, NULL);
+}
+
+/* What a parent had ignored or blocked is inherited: without SIGCHLD nobody learns how a script
+ * check ended, and a blocked SIGTERM would stop nothing. */
+void process_reset_signals(void)
+{
+    sigset_t none;
+
+    (void)sigemptyset(&none); /* None of these can fail, with what they are given. */
+    (void)pthread_sigmask(SIG_SETMASK, &none, NULL);
+    (void)signal(SIGCHLD, SIG_DFL);
+    (void)signal(SIGPIPE, SIG_IGN); /* a write to a closed connection is an error code, no death */
+}
+
+uint64_t process_raise_open_files(void)
+{
+    struct rlimit limit;
+
+    if (getrlimit(RLIMIT_NOFILE, &limit) != 0) {
+        log_write(LOG_WARN, "agent", "cannot read the limit of open files: %s", strerror(errno));
+        return 0;
+    }
+    const unsigned long long before = (unsigned long long)limit.rlim_cur;
+
+    if (limit.rlim_cur < limit.rlim_max) {
+        limit.rlim_cur = limit.rlim_max;
+        if (setrlimit(RLIMIT_NOFILE, &limit) != 0) {
+            log_write(LOG_WARN, "agent", "cannot raise the limit of open files to %llu: %s",
+                      (unsigned long long)limit.rlim_max, strerror(errno));
+        } else {
+            log_write(LOG_INFO, "agent", "raised the limit of open files from %llu to %llu", before,
+                      (unsigned long long)limit.rlim_max);
+        }
+    }
+    if (limit.rlim_max < PROCESS_OPEN_FILES_WARN) {
+        log_write(LOG_WARN, "agent",
+                  "only %llu open files are allowed; raise the limit (LimitNOFILE=, ulimit -n)",
+                  (unsigned long long)limit.rlim_max);
+    }
+    return before;
+}
+
+int process_make_folder(const char *path, struct errmsg *err)
+{
+    char part[4096];
+
+    if (strlen(path) >= sizeof(part)) {
+        return errmsg_set(err, -1, "data_dir is too long");
+    }
+    (void)snprintf(part, sizeof(part), "%s", path);
+    for (char *slash = strchr(part + 1, '/'); slash != NULL; slash = strchr(slash + 1, '/')) {
+        *slash = '\0';
+        if (mkdir(part, 0755) != 0 && errno != EEXIST) {
+            return errmsg_set_errno(err, -1, "cannot create folder %.300s", part);
+        }
+        *slash = '/';
+    }
+    if (mkdir(part, 0700) != 0 && errno != EEXIST) {
+        return errmsg_set_errno(err, -1, "cannot create data_dir %.300s", part);
+    }
+    struct stat status;
+    if (stat(path, &status) != 0 || !S_ISDIR(status.st_mode)) {
+        return errmsg_set(err, -1, "data_dir %.300s is not a folder", path);
+    }
+    return 0;
+}
+
+int process_lock_folder(const char *path, int *lock_fd, struct errmsg *err)
+{
+    char file[4096];
+
+    (void)snprintf(file, sizeof(file), "%s/.lock", path);
+    *lock_fd = open(file, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+    if (*lock_fd < 0) {
+        return errmsg_set_errno(err, -1, "cannot open %.300s", file);
+    }
+    if (flock(*lock_fd, LOCK_EX | LOCK_NB) != 0) {
+        return errno == EWOULDBLOCK
+                   ? errmsg_set(err, -1, "data_dir %.300s is in use by another process", path)
+                   : errmsg_set_errno(err, -1, "cannot lock %.300s", file);
+    }
+    return 0;
+}
+
+int process_write_file(const char *dir, const char *name, const char *text, struct errmsg *err)
+{
+    char file[4096], temporary[4096];
+    int rc = 0;
+
+    (void)snprintf(file, sizeof(file), "%s/%s", dir, name);
+    (void)snprintf(temporary, sizeof(temporary), "%s/%s.tmp", dir, name);
+    const int fd = open(temporary, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
+    if (fd < 0) {
+        return errmsg_set_errno(err, -1, "cannot create %.300s", temporary);
+    }
+    if (write(fd, text, strlen(text)) != (ssize_t)strlen(text) || fsync(fd) != 0) {
+        rc = errmsg_set_errno(err, -1, "cannot write %.300s", temporary);
+    }
+    if (close(fd) != 0 && rc == 0) {
+        rc = errmsg_set_errno(err, -1, "cannot write %.300s", temporary);
+    }
+    if (rc == 0 && rename(temporary, file) != 0) {
+        rc = errmsg_set_errno(err, -1, "cannot rename %.300s to %s", temporary, name);
+    }
+    const int dir_fd = rc == 0 ? open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC) : -1;
+    if (rc == 0 && (dir_fd < 0 || fsync(dir_fd) != 0)) {
+        rc = errmsg_set_errno(err, -1, "cannot sync %.300s", dir);
+    }
+    if (dir_fd >= 0) {
+        (void)close(dir_fd); /* nothing was written through it */
+    }
+    return rc;
+}
+
+/* The id kept in data_dir. 0 with the id zero when there is none yet. */
+static int process_read_node_id(const char *dir, struct uuid *id, struct errmsg *err)
+{
+    char file[4096];
+    char text[64];
+
+    (void)snprintf(file, sizeof(file), "%s/node-id", dir);
+    memset(id, 0, sizeof(*id));
+    const int fd = open(file, O_RDONLY | O_CLOEXEC);
+    if (fd < 0) {
+        return errno == ENOENT ? 0 : errmsg_set_errno(err, -1, "cannot open %.300s", file);
+    }
+    const ssize_t count = read(fd, text, sizeof(text));
+    (void)close(fd); /* only read from */
+    size_t size = count > 0 ? (size_t)count : 0;
+    while (size > 0 && (text[size - 1] == '\n' || text[size - 1] == ' ')) {
+        size--; /* Consul's file, or one edited by hand, may end so. */
+    }
+    if (!uuid_parse(slice_from(text, size), id)) {
+        return errmsg_set(err, -1, "%.300s does not hold a node id; restore or remove the file",
+                          file);
+    }
+    return 0;
+}
+
+/* Whether to go on without what was to be read or kept. */
+static bool process_goes_on(bool must_keep, const struct errmsg *err)
+{
+    if (!must_keep) {
+        log_write(LOG_WARN, "agent", "the node's id may be another one after a restart: %s",
+                  err->text);
+    }
+    return !must_keep;
+}
+
+int process_choose_node_id(const char *data_dir, const char *configured, bool must_keep,
+                           struct uuid *id, struct errmsg *err)
+{
+    char text[UUID_TEXT_BYTES + 1];
+    struct uuid kept = {{0}};
+
+    if (data_dir != NULL && process_read_node_id(data_dir, &kept, err) != 0 &&
+        !process_goes_on(must_keep, err)) {
+        return -1;
+    }
+    if (configured != NULL) {
+        const bool parsed = uuid_parse(slice_from_text(configured), id);
+        assert(parsed); /* The configuration was checked. */
+    } else {
+        *id = uuid_is_zero(&kept) ? random_uuid() : kept;
+    }
+    if (data_dir != NULL && !uuid_equal(&kept, id)) {
+        uuid_format(id, text);
+        if (process_write_file(data_dir, "node-id", text, err) != 0 &&
+            !process_goes_on(must_keep, err)) {
+            return -1;
+        }
+    }
+    return 0;
+}
+
+/* --- service manager, pid file --- */
+
+void process_notify(const char *state)
+{
+    const char *path = getenv("NOTIFY_SOCKET");
+    struct sockaddr_un address = {.sun_family = AF_UNIX};
+
+    if (path == NULL || (path[0] != '/' && path[0] != '@') ||
+        strlen(path) >= sizeof(address.sun_path)) {
+        return;
+    }
+    memcpy(address.sun_path, path, strlen(path));
+    if (path[0] == '@') {
+        address.sun_path[0] = '\0'; /* abstract socket */
+    }
+    const int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    if (fd < 0) {
+        return;
+    }
+    const socklen_t size = (socklen_t)(offsetof(struct sockaddr_un, sun_path) + strlen(path));
+    if (sendto(fd, state, strlen(state), MSG_NOSIGNAL, (struct sockaddr *)&address, size) < 0) {
+        log_write(LOG_WARN, "agent", "cannot notify %s: %s", path, strerror(errno));
+    }
+    (void)close(fd);
+}
+
+int process_write_pid_file(const char *path, struct errmsg *err)
+{
+    FILE *file = fopen(path, "we");
+
+    if (file == NULL) {
+        return errmsg_set_errno(err, -1, "cannot create pid file %.300s", path);
+    }
+    const bool written = fprintf(file, "%ld", (long)getpid()) > 0;
+    if (fclose(file) != 0 || !written) {
+        return errmsg_set_errno(err, -1, "cannot write pid file %.300s", path);
+    }
+    return 0;
+}
+
+/* --- the guard --- */
+
+/* While the parts stop, the loop does not run, or waits for a worker, and a disk that hangs can
+ * hold it up for ever: so signals go to a thread, which also sees to it that there is an end. */
+enum { GUARD_SIGNAL = 1, GUARD_DONE };
+
+/* Of the process: what a signal handler and the thread can reach. */
+static struct {
+    pthread_t thread;
+    int read_fd, write_fd;
+    void (*on_signal)(void *context);
+    void *context;
+} process_guard = {.read_fd = -1, .write_fd = -1};
+
+static void process_guard_tell(char what)
+{
+    const int error = errno;
+    const ssize_t written = write(process_guard.write_fd, &what, 1);
+
+    (void)written; /* A pipe that is full tells as much. */
+    errno = error;
+}
+
+static void process_guard_on_signal(int signal_number)
+{
+    (void)signal_number;
+    process_guard_tell(GUARD_SIGNAL);
+}
+
+static void *process_guard_run(void *context)
+{
+    const uint64_t end_ms = uv_hrtime() / 1000000 + PROCESS_STOP_MS_MAX;
+    struct pollfd told = {.fd = process_guard.read_fd, .events = POLLIN};
+    char what = 0;
+
+    (void)context;
+    while (what != GUARD_DONE) {
+        const uint64_t now_ms = uv_hrtime() / 1000000;
+
+        if (now_ms >= end_ms) {
+            log_write(LOG_ERROR, "agent",
+                      "the server did not stop in %d ms, exiting at once: does a disk hang?",
+                      PROCESS_STOP_MS_MAX);
+            _exit(1); /* As after a second signal. */
+        }
+        if (poll(&told, 1, (int)(end_ms - now_ms)) == 1 && read(told.fd, &what, 1) == 1 &&
+            what == GUARD_SIGNAL) {
+            process_guard.on_signal(process_guard.context);
+        }
+    }
+    return NULL;
+}
+
+bool process_guard_start(void (*on_signal)(void *context), void *context)
+{
+    struct sigaction action = {.sa_handler = process_guard_on_signal, .sa_flags = SA_RESTART};
+    int fds[2];
+
+    if (pipe2(fds, O_CLOEXEC) != 0) {
+        log_write(LOG_WARN, "agent", "stopping without a limit: cannot make a pipe: %s",
+                  strerror(errno));
+        return false;
+    }
+    process_guard.read_fd = fds[0]; /* Both stay open: a signal may come at any time. */
+    process_guard.write_fd = fds[1];
+    process_guard.on_signal = on_signal;
+    process_guard.context = context;
+    if (pthread_create(&process_guard.thread, NULL, process_guard_run, NULL) != 0) {
+        log_write(LOG_WARN, "agent", "stopping without a limit: cannot start a thread");
+        return false;
+    }
+    (void)sigaction(SIGTERM, &action, NULL); /* Cannot fail for these two. */
+    (void)sigaction(SIGINT, &action, NULL);
+    return true;
+}
+
+void process_guard_end(void)
+{
+    process_guard_tell(GUARD_DONE);
+    (void)pthread_join(process_guard.thread, NULL); /* It is there, and ends now. */
+}
+
+void process_keep_secrets(void)
+{
+    /* Neither fails with these arguments. The limit alone would not stop a dump into a pipe. */
+    (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
+    (void)prctl(PR_SET_DUMPABLE, 0);
+}
+
+uint64_t process_pulse(void)
+{
+    const char *period_us = getenv("WATCHDOG_USEC");
+
+    if (period_us == NULL) {
+        return UINT32_MAX;
+    }
+    process_notify("WATCHDOG=1");
+    return strtoull(period_us, NULL, 10) / 1000 / 4;
+}
+
+int process_mark_folder(const char *dir, struct errmsg *err)
+{
+    char path[4096], text[32] = "";
+
+    /* Beside Consul's files we would begin an empty cluster, and tell Patroni that it has none. */
+    for (int i = 0; i < 2; i++) {
+        (void)snprintf(path, sizeof(path), "%s/raft/%s", dir,
+                       i == 0 ? "raft.db" : "wal/wal-meta.db");
+        if (access(path, F_OK) == 0) {
+            return errmsg_set(
+                err, -1,
+                "%.200s is the data_dir of a Consul server. Name an empty one, and "
+                "take the data over with `proconsul migrate`, or `consul snapshot "
+                "save` and `proconsul snapshot restore`; see docs/how-to/migration.md",
+                dir);
+        }
+    }
+    (void)snprintf(path, sizeof(path), "%s/format", dir);
+    FILE *file = fopen(path, "re");
+
+    if (file != NULL) {
+        text[fread(text, 1, sizeof(text) - 1, file)] = '\0';
+        (void)fclose(file); /* Only read from. */
+    }
+    const long found = strtol(text, NULL, 10);
+
+    if (found >= PROCONSUL_FORMAT) {
+        return found == PROCONSUL_FORMAT
+                   ? 0
+                   : errmsg_set(err, -1,
+                                "%.300s was written by a later version (format %ld, ours is %d): "
+                                "start that one; see docs/reference/changes.md",
+                                dir, found, PROCONSUL_FORMAT);
+    }
+    (void)snprintf(path, sizeof(path), "%s/raft", dir);
+    if (access(path, F_OK) == 0) {
+        log_write(LOG_WARN, "agent",
+                  "data_dir is of an earlier version. Once all servers run this one, the only "
+                  "way back is a snapshot from before: version=%s see=docs/reference/changes.md",
+                  PROCONSUL_VERSION);
+    }
+    (void)snprintf(text, sizeof(text), "%d\n", PROCONSUL_FORMAT);
+    (void)process_write_file(dir, "format", text, NULL); /* On a full disk the next start does. */
+    return 0;
+}

@@ -1,0 +1,838 @@
+/* Answers of servers, brought into the mirror's store with the state machine's own code. */
+
+#include <arpa/inet.h>
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/mirror/mirror_internal.h"
+#include "server/state/command.h"
+
+/* Keys of marks in STORE_SETTING: this, the kind as a letter, the subject's name. */
+#define MARK_PREFIX "mirror "
+static const char mark_kinds[DNS_MIRROR_KINDS] = {'s', 'n', 'a'};
+
+/* Keys in STORE_SETTING of what addresses are called: this and the address. Values are as those of
+ * marks. */
+#define ADDRESS_PREFIX "address "
+
+enum { MARK_KEY_BYTES = sizeof(MARK_PREFIX) + MIRROR_NAME_BYTES_MAX };
+
+/* Names in STORE_INDEX of the answer that last told of a node and its own checks. Two services on
+ * one node come in different answers, and the one that was made first may come last. */
+#define NODE_PREFIX "mirror."
+
+enum { NODE_KEY_BYTES = sizeof(NODE_PREFIX) + CATALOG_NAME_BYTES_MAX };
+
+/* --- marks --- */
+
+struct mark {
+    uint64_t index;
+    bool exists;
+    bool of_service;
+    struct slice name; /* what dns_mirrored has */
+};
+
+static struct slice mark_key(char out[MARK_KEY_BYTES], enum dns_mirror_kind kind, struct slice name)
+{
+    const size_t size = sizeof(MARK_PREFIX) - 1;
+
+    assert(name.size <= MIRROR_NAME_BYTES_MAX);
+    memcpy(out, MARK_PREFIX, size);
+    out[size] = mark_kinds[kind];
+    memcpy(out + size + 1, name.data, name.size);
+    return slice_from(out, size + 1 + name.size);
+}
+
+static bool mark_decode(struct slice value, struct mark *out)
+{
+    struct reader reader = reader_from(value);
+
+    out->index = reader_u64(&reader);
+    out->exists = reader_u8(&reader) != 0;
+    out->of_service = reader_u8(&reader) != 0;
+    out->name = reader_string(&reader);
+    return reader_done(&reader);
+}
+
+static int mark_get(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
+                    struct mark *out)
+{
+    char key[MARK_KEY_BYTES];
+    struct slice value;
+    const int rc = name.size > MIRROR_NAME_BYTES_MAX
+                       ? STORE_ENOTFOUND
+                       : store_get(txn, STORE_SETTING, mark_key(key, kind, name), &value);
+
+    return rc == 0 && !mark_decode(value, out) ? STORE_ECORRUPT : rc;
+}
+
+static int mark_put_at(struct store_txn *txn, struct slice key, const struct mark *mark)
+{
+    struct buffer value = {0};
+
+    buffer_put_u64(&value, mark->index);
+    buffer_put_u8(&value, mark->exists);
+    buffer_put_u8(&value, mark->of_service);
+    buffer_put_string(&value, mark->name);
+    const int rc =
+        value.failed ? STORE_ENOMEM : store_put(txn, STORE_SETTING, key, buffer_slice(&value));
+
+    buffer_deinit(&value);
+    return rc;
+}
+
+static int mark_put(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
+                    const struct mark *mark)
+{
+    char key[MARK_KEY_BYTES];
+
+    return mark_put_at(txn, mark_key(key, kind, name), mark);
+}
+
+static struct slice address_key(char out[MARK_KEY_BYTES], struct slice address)
+{
+    const size_t size = sizeof(ADDRESS_PREFIX) - 1;
+
+    assert(address.size < INET6_ADDRSTRLEN);
+    memcpy(out, ADDRESS_PREFIX, size);
+    memcpy(out + size, address.data, address.size);
+    return slice_from(out, size + address.size);
+}
+
+bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
+                 struct dns_mirrored *out)
+{
+    const bool address = kind == DNS_MIRROR_ADDRESS;
+    char key[MARK_KEY_BYTES];
+    struct slice value;
+    struct mark mark;
+
+    if (mark_get(txn, kind, address ? MIRROR_ALL : name, &mark) != 0) {
+        return false;
+    }
+    if (address && (store_get(txn, STORE_SETTING, address_key(key, name), &value) != 0 ||
+                    !mark_decode(value, &mark))) {
+        mark = (struct mark){.name = SLICE_EMPTY};
+    }
+    *out = (struct dns_mirrored){.name = mark.name, .of_service = mark.of_service};
+    return true;
+}
+
+/* Visits the marks whose keys begin so; `visit` must not write. */
+static int marks_visit(struct store_txn *txn, struct slice prefix,
+                       void (*visit)(void *context, enum dns_mirror_kind kind,
+                                     const struct mark *mark, struct slice name),
+                       void *context)
+{
+    const size_t head = sizeof(MARK_PREFIX) - 1;
+    struct store_scan scan;
+    struct slice key, value;
+    struct mark mark;
+    int rc = store_scan_begin(&scan, txn, STORE_SETTING, prefix);
+
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = store_scan_next(&scan, &key, &value)) == 0) {
+        const char *letter =
+            key.size > head ? memchr(mark_kinds, key.data[head], DNS_MIRROR_KINDS) : NULL;
+
+        if (letter == NULL || !mark_decode(value, &mark)) {
+            rc = STORE_ECORRUPT;
+            break;
+        }
+        visit(context, (enum dns_mirror_kind)(letter - mark_kinds), &mark,
+              slice_from(key.data + head + 1, key.size - head - 1));
+    }
+    store_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? 0 : rc;
+}
+
+/* --- an answer taken apart --- */
+
+/* A record's place in the catalog. */
+struct place {
+    struct slice node;
+    struct slice id;
+};
+
+struct places {
+    struct place *list; /* owned; sorted once all are there */
+    size_t count;
+};
+
+static int place_compare(const void *left, const void *right)
+{
+    const struct place *a = left;
+    const struct place *b = right;
+    const int order = slice_compare_nocase(a->node, b->node);
+
+    return order != 0 ? order : slice_compare_nocase(a->id, b->id);
+}
+
+static bool places_have(const struct places *places, struct slice node, struct slice id)
+{
+    const struct place wanted = {node, id};
+
+    return places->count > 0 && bsearch(&wanted, places->list, places->count,
+                                        sizeof(places->list[0]), place_compare) != NULL;
+}
+
+struct answer {
+    struct store_txn txn;
+    uint64_t index;        /* the cluster's */
+    uint64_t before;       /* the index of the subject's last answer */
+    uint64_t applied;      /* the mirror's own, of this change */
+    struct slice service;  /* SERVICE: whose instances are told; else empty */
+    struct slice records;  /* registrations */
+    struct places places;  /* of the services */
+    struct places checks;  /* of the checks */
+    struct buffer known;   /* u64 hashes of what was applied before, sorted; borrowed */
+    struct buffer told;    /* of this answer's */
+    struct buffer changed; /* names of nodes with records that are new */
+    struct buffer scratch; /* a registration's checks */
+    struct buffer gone;    /* what is to be removed: pairs of strings */
+    struct buffer ended;   /* sessions, of which there are none */
+    struct errmsg *err;
+};
+
+/* The next registration of the answer. False at its end. What is no registration sets
+ * reader->failed. */
+static bool answer_next(struct reader *reader, struct catalog_registration *out)
+{
+    if (reader->failed || reader->at == reader->end) {
+        return false;
+    }
+    const struct slice command = reader_string(reader);
+
+    reader->failed = reader->failed || !command_registration(command, out);
+    return !reader->failed;
+}
+
+static void answer_list(struct answer *answer)
+{
+    struct reader it = reader_from(answer->records);
+    struct catalog_registration registration;
+    struct catalog_check check;
+
+    answer->places.count = answer->checks.count = 0;
+    while (answer_next(&it, &registration)) {
+        struct reader checks = reader_from(registration.checks);
+
+        if (registration.has_service) {
+            if (answer->places.list != NULL) {
+                answer->places.list[answer->places.count] =
+                    (struct place){registration.node.name, registration.service.id};
+            }
+            answer->places.count++;
+        }
+        for (uint32_t i = 0; i < registration.check_count; i++) {
+            const bool decoded = catalog_check_decode(reader_string(&checks), &check);
+
+            assert(decoded); /* As part of the registration. */
+            if (answer->checks.list != NULL) {
+                answer->checks.list[answer->checks.count] =
+                    (struct place){registration.node.name, check.id};
+            }
+            answer->checks.count++;
+        }
+    }
+}
+
+/* Whether the answer is one about the subject. */
+static bool answer_valid(const struct answer *answer)
+{
+    struct reader it = reader_from(answer->records);
+    struct catalog_registration registration;
+
+    while (answer_next(&it, &registration)) {
+        if (answer->service.size > 0 &&
+            (!registration.has_service ||
+             !slice_equal_nocase(registration.service.name, answer->service))) {
+            return false;
+        }
+    }
+    return !it.failed;
+}
+
+static int answer_begin(struct answer *answer, struct store *store)
+{
+    uint64_t term, applied;
+
+    if (!answer_valid(answer)) {
+        return errmsg_set(answer->err, MIRROR_EINVAL, "the answer is no list of registrations");
+    }
+    answer_list(answer); /* counts */
+    answer->places.list = calloc(answer->places.count + 1, sizeof(struct place));
+    answer->checks.list = calloc(answer->checks.count + 1, sizeof(struct place));
+    if (answer->places.list == NULL || answer->checks.list == NULL) {
+        return STORE_ENOMEM;
+    }
+    answer_list(answer);
+    qsort(answer->places.list, answer->places.count, sizeof(struct place), place_compare);
+    qsort(answer->checks.list, answer->checks.count, sizeof(struct place), place_compare);
+
+    int rc = store_write_begin(store, &answer->txn);
+
+    if (rc != 0) {
+        return rc;
+    }
+    rc = store_applied_get(&answer->txn, &term, &applied);
+    answer->applied = applied + 1;
+    return rc == 0 ? store_applied_set(&answer->txn, 1, answer->applied) : rc;
+}
+
+/* Ends the transaction, with success only if nothing has failed. */
+static int answer_end(struct answer *answer, int rc)
+{
+    if (answer->txn.mdb_txn != NULL) {
+        if (rc == 0) {
+            rc = store_write_commit(&answer->txn);
+            store_changes_free(&answer->txn);
+        } else {
+            store_write_abort(&answer->txn);
+        }
+    }
+    free(answer->places.list);
+    free(answer->checks.list);
+    buffer_deinit(&answer->told);
+    buffer_deinit(&answer->changed);
+    buffer_deinit(&answer->scratch);
+    buffer_deinit(&answer->gone);
+    buffer_deinit(&answer->ended);
+    return rc;
+}
+
+static int remove_one(struct store_txn *txn, struct slice key, struct slice value, void *context)
+{
+    const enum store_table *table = context;
+
+    (void)value;
+    return store_delete(txn, *table, key);
+}
+
+static int remove_all(struct store_txn *txn, enum store_table table, struct slice prefix)
+{
+    return store_visit(txn, table, prefix, remove_one, &table);
+}
+
+/* --- nodes --- */
+
+static struct slice node_key(char out[NODE_KEY_BYTES], struct slice node)
+{
+    const size_t size = sizeof(NODE_PREFIX) - 1;
+
+    assert(node.size <= CATALOG_NAME_BYTES_MAX); /* It is, or was, in the catalog. */
+    memcpy(out, NODE_PREFIX, size);
+    for (size_t i = 0; i < node.size; i++) {
+        out[size + i] = slice_lower(node.data[i]);
+    }
+    return slice_from(out, size + node.size);
+}
+
+/* Whether another answer has told more lately of the node itself. The index of a service moves with
+ * each change of its nodes, so the higher one has seen the last change. */
+static int node_is_newer(struct answer *answer, struct slice node, bool *newer)
+{
+    char key[NODE_KEY_BYTES];
+    uint64_t index;
+    const int rc = store_index_get(&answer->txn, node_key(key, node), &index);
+
+    *newer = index > answer->index;
+    return rc;
+}
+
+struct holder {
+    struct slice node;
+    bool held;
+};
+
+static void mark_holds_node(void *context, enum dns_mirror_kind kind, const struct mark *mark,
+                            struct slice name)
+{
+    struct holder *holder = context;
+
+    (void)name;
+    assert(kind == DNS_MIRROR_NODE);
+    holder->held = holder->held || slice_equal_nocase(mark->name, holder->node);
+}
+
+/* Removes a node that was there for a service or a question that is gone, unless something else
+ * needs it. */
+static int node_release(struct answer *answer, struct slice node)
+{
+    struct holder holder = {.node = node};
+    struct catalog_scan scan;
+    struct catalog_service service;
+    char key[NODE_KEY_BYTES];
+    int rc = catalog_services_begin(&scan, &answer->txn, node);
+
+    if (rc != 0) {
+        return rc;
+    }
+    rc = catalog_services_next(&scan, &service);
+    catalog_scan_end(&scan);
+    if (rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    rc = marks_visit(&answer->txn, SLICE_LITERAL(MARK_PREFIX "n"), mark_holds_node, &holder);
+    if (rc != 0 || holder.held) {
+        return rc;
+    }
+    rc = catalog_deregister(&answer->txn, answer->applied,
+                            (struct session_stamp){.term = 1, .now_ms = 1}, node, SLICE_EMPTY,
+                            SLICE_EMPTY, &answer->ended);
+    if (rc == 0) {
+        rc = store_delete(&answer->txn, STORE_INDEX, node_key(key, node));
+    }
+    return rc == STORE_ENOTFOUND ? 0 : rc;
+}
+
+/* --- what comes --- */
+
+/* Whether the instance is another service's by now: an id may have changed its service, and the
+ * answer about the other one may have come first. */
+static int instance_is_lost(struct answer *answer, const struct catalog_registration *registration,
+                            bool *lost)
+{
+    char lower[MIRROR_NAME_BYTES_MAX];
+    struct catalog_service service;
+    struct mark mark;
+    int rc = catalog_service_get(&answer->txn, registration->node.name, registration->service.id,
+                                 &service);
+
+    *lost = false;
+    if (rc != 0 || slice_equal_nocase(service.name, answer->service) ||
+        service.name.size > sizeof(lower)) {
+        return rc == STORE_ENOTFOUND ? 0 : rc;
+    }
+    for (size_t i = 0; i < service.name.size; i++) {
+        lower[i] = slice_lower(service.name.data[i]);
+    }
+    rc = mark_get(&answer->txn, DNS_MIRROR_SERVICE, slice_from(lower, service.name.size), &mark);
+    *lost = rc == 0 && mark.index > answer->index;
+    return rc == STORE_ENOTFOUND ? 0 : rc;
+}
+
+/* Leaves the service's own checks alone in the registration, or the node's. */
+static void registration_keep_checks(struct answer *answer,
+                                     struct catalog_registration *registration, bool of_node)
+{
+    struct reader it = reader_from(registration->checks);
+    const uint32_t count = registration->check_count;
+    struct catalog_check check;
+
+    buffer_clear(&answer->scratch);
+    registration->check_count = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        const struct slice bytes = reader_string(&it);
+
+        if (catalog_check_decode(bytes, &check) && (check.service_id.size == 0) == of_node) {
+            buffer_put_string(&answer->scratch, bytes);
+            registration->check_count++;
+        }
+    }
+    registration->checks = buffer_slice(&answer->scratch);
+}
+
+static int answer_register(struct answer *answer, struct catalog_registration *registration)
+{
+    char key[NODE_KEY_BYTES];
+    struct errmsg err = {""};
+    bool newer;
+    bool lost = false;
+    int rc = node_is_newer(answer, registration->node.name, &newer);
+
+    if (rc == 0 && answer->service.size > 0) {
+        rc = instance_is_lost(answer, registration, &lost);
+    }
+    if (rc != 0 || lost || (newer && answer->service.size == 0)) {
+        return rc;
+    }
+    /* Ids would let a node that was renamed, or replaced, take records along that other answers
+     * have brought, and will tell about themselves. */
+    registration->node.id = SLICE_EMPTY;
+    registration->address_optional = true;
+    registration->skip_node_update = newer;
+    if (answer->service.size == 0) {
+        registration->has_service = false;
+        registration_keep_checks(answer, registration, true);
+    } else if (newer) {
+        registration_keep_checks(answer, registration, false);
+    }
+    if (answer->scratch.failed) {
+        return STORE_ENOMEM;
+    }
+    rc = catalog_register(&answer->txn, answer->applied,
+                          (struct session_stamp){.term = 1, .now_ms = 1}, registration,
+                          &answer->ended, &err);
+    if (rc == CATALOG_EINVAL) {
+        return errmsg_set(answer->err, MIRROR_EINVAL, "a record is refused: %s", err.text);
+    }
+    return rc != 0 || newer ? rc
+                            : store_index_set(&answer->txn, node_key(key, registration->node.name),
+                                              answer->index);
+}
+
+static int hash_compare(const void *left, const void *right)
+{
+    uint64_t a, b;
+
+    memcpy(&a, left, sizeof(a));
+    memcpy(&b, right, sizeof(b));
+    return (a > b) - (a < b);
+}
+
+/* Notes the record's hash; true if the last answer had the same one. */
+static bool answer_knows(struct answer *answer, const char *record, const char *end)
+{
+    const size_t count = answer->known.size / sizeof(uint64_t);
+    uint64_t hash = 0xcbf29ce484222325; /* FNV-1a, by words */
+
+    for (; record < end; record += sizeof(uint64_t)) {
+        const size_t left = (size_t)(end - record);
+        uint64_t word = left;
+
+        memcpy(&word, record, left < sizeof(word) ? left : sizeof(word));
+        hash = (hash ^ word) * 0x100000001b3;
+        hash ^= hash >> 29;
+    }
+    buffer_append(&answer->told, &hash, sizeof(hash));
+    return count > 0 && bsearch(&hash, answer->known.data, count, sizeof(hash), hash_compare);
+}
+
+/* Whether the store still has what the last answer said of the node: another subject's may have
+ * told more since, such as a check that has gone again by now. */
+static int node_is_untouched(struct answer *answer, struct slice node, bool *untouched)
+{
+    char key[NODE_KEY_BYTES];
+    uint64_t index;
+    const int rc = store_index_get(&answer->txn, node_key(key, node), &index);
+
+    *untouched = index <= answer->before;
+    return rc;
+}
+
+/* Registers what is new; `*first` is the name of the first node. */
+static int answer_register_all(struct answer *answer, struct slice *first)
+{
+    struct reader it = reader_from(answer->records);
+    const char *record = it.at;
+    struct catalog_registration registration;
+    int rc = 0;
+
+    for (; rc == 0 && answer_next(&it, &registration); record = it.at) {
+        if (first->size == 0) {
+            *first = registration.node.name;
+        }
+        if (answer->service.size == 0 && registration.has_service) {
+            continue; /* A node comes with its services, which are others' to ask for. */
+        }
+        bool known = answer_knows(answer, record, it.at);
+
+        if (known) {
+            rc = node_is_untouched(answer, registration.node.name, &known);
+        }
+        if (rc == 0 && !known) {
+            buffer_put_string(&answer->changed, registration.node.name);
+            rc = answer_register(answer, &registration);
+        }
+    }
+    if (answer->told.size > 0) {
+        qsort(answer->told.data, answer->told.size / sizeof(uint64_t), sizeof(uint64_t),
+              hash_compare);
+    }
+    return rc == 0 && (answer->told.failed || answer->changed.failed) ? STORE_ENOMEM : rc;
+}
+
+/* --- what goes --- */
+
+/* Notes the instances that the answer does not have any more. */
+static int answer_find_gone(struct answer *answer)
+{
+    struct catalog_scan scan;
+    struct catalog_service service;
+    int rc = catalog_instances_begin(&scan, &answer->txn, answer->service);
+
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = catalog_instances_next(&scan, &service, NULL)) == 0) {
+        if (!places_have(&answer->places, service.node, service.id)) {
+            buffer_put_string(&answer->gone, service.node);
+            buffer_put_string(&answer->gone, service.id);
+        }
+    }
+    catalog_scan_end(&scan);
+    return rc != STORE_ENOTFOUND ? rc : answer->gone.failed ? STORE_ENOMEM : 0;
+}
+
+static int answer_remove_instances(struct answer *answer)
+{
+    int rc = answer_find_gone(answer);
+    struct reader it = reader_from(buffer_slice(&answer->gone));
+
+    while (rc == 0 && !reader_done(&it)) {
+        const struct slice node = reader_string(&it);
+        const struct slice id = reader_string(&it);
+
+        assert(!it.failed); /* Our own bytes. */
+        rc = catalog_deregister(&answer->txn, answer->applied,
+                                (struct session_stamp){.term = 1, .now_ms = 1}, node, id,
+                                SLICE_EMPTY, &answer->ended);
+        if (rc == 0) {
+            rc = node_release(answer, node);
+        }
+    }
+    buffer_clear(&answer->gone);
+    return rc;
+}
+
+/* Notes the checks of a node that the answer tells about and does not have any more. */
+static int answer_find_checks(struct answer *answer, struct slice node)
+{
+    struct catalog_scan scan;
+    struct catalog_service service;
+    struct catalog_check check;
+    bool newer;
+    int rc = node_is_newer(answer, node, &newer);
+
+    if (rc == 0) {
+        rc = catalog_checks_begin(&scan, &answer->txn, node);
+    }
+    if (rc != 0) {
+        return rc;
+    }
+    while ((rc = catalog_checks_next(&scan, &check)) == 0) {
+        /* An instance that the answer has may be another service's by now. */
+        const bool told =
+            check.service_id.size == 0
+                ? !newer
+                : catalog_service_get(&answer->txn, node, check.service_id, &service) == 0 &&
+                      slice_equal_nocase(service.name, answer->service);
+
+        if (told && !places_have(&answer->checks, node, check.id)) {
+            buffer_put_string(&answer->gone, node);
+            buffer_put_string(&answer->gone, check.id);
+        }
+    }
+    catalog_scan_end(&scan);
+    return rc != STORE_ENOTFOUND ? rc : answer->gone.failed ? STORE_ENOMEM : 0;
+}
+
+static int answer_remove_checks(struct answer *answer)
+{
+    struct reader it = reader_from(buffer_slice(&answer->changed));
+    struct slice node = SLICE_EMPTY;
+    int rc = 0;
+
+    while (rc == 0 && !reader_done(&it)) {
+        const struct slice next = reader_string(&it);
+
+        assert(!it.failed);             /* Our own bytes. */
+        if (!slice_equal(next, node)) { /* Those of one node come together. */
+            node = next;
+            rc = answer_find_checks(answer, node);
+        }
+    }
+    it = reader_from(buffer_slice(&answer->gone));
+    while (rc == 0 && !reader_done(&it)) {
+        const struct slice of_node = reader_string(&it);
+        const struct slice id = reader_string(&it);
+
+        assert(!it.failed);
+        rc = catalog_deregister(&answer->txn, answer->applied,
+                                (struct session_stamp){.term = 1, .now_ms = 1}, of_node,
+                                SLICE_EMPTY, id, &answer->ended);
+    }
+    buffer_clear(&answer->gone);
+    return rc;
+}
+
+/* --- the whole --- */
+
+/* An address as DNS asks for it: IPv4 also where it is written as IPv6. */
+static bool address_normalize(struct slice text, char out[INET6_ADDRSTRLEN])
+{
+    char copy[INET6_ADDRSTRLEN];
+    struct in_addr v4;
+    struct in6_addr v6;
+
+    if (!slice_copy_text(text, copy, sizeof(copy))) {
+        return false;
+    }
+    if (inet_pton(AF_INET, copy, &v4) == 1) {
+        return inet_ntop(AF_INET, &v4, out, INET6_ADDRSTRLEN) != NULL;
+    }
+    if (inet_pton(AF_INET6, copy, &v6) != 1) {
+        return false;
+    }
+    return IN6_IS_ADDR_V4MAPPED(&v6)
+               ? inet_ntop(AF_INET, &v6.s6_addr[12], out, INET6_ADDRSTRLEN) != NULL
+               : inet_ntop(AF_INET6, &v6, out, INET6_ADDRSTRLEN) != NULL;
+}
+
+/* Notes what addresses are called: the first node that has one, or else the first service. */
+static int answer_put_addresses(struct answer *answer, bool of_services)
+{
+    struct reader it = reader_from(answer->records);
+    struct catalog_registration registration;
+    char address[INET6_ADDRSTRLEN], key[MARK_KEY_BYTES];
+    struct slice before;
+    int rc = 0;
+
+    while (rc == 0 && answer_next(&it, &registration)) {
+        const bool has_service = registration.has_service;
+        const struct mark mark = {.exists = true,
+                                  .of_service = has_service,
+                                  .name = has_service ? registration.service.name
+                                                      : registration.node.name};
+
+        if (has_service == of_services &&
+            address_normalize(
+                has_service ? registration.service.address : registration.node.address, address)) {
+            const struct slice at = address_key(key, slice_from_text(address));
+
+            rc = store_get(&answer->txn, STORE_SETTING, at, &before);
+            rc = rc == STORE_ENOTFOUND ? mark_put_at(&answer->txn, at, &mark) : rc;
+        }
+    }
+    return rc;
+}
+
+static int answer_apply_addresses(struct answer *answer)
+{
+    int rc = remove_all(&answer->txn, STORE_SETTING, SLICE_LITERAL(ADDRESS_PREFIX));
+
+    if (rc == 0) {
+        rc = answer_put_addresses(answer, false);
+    }
+    return rc == 0 ? answer_put_addresses(answer, true) : rc;
+}
+
+/* Brings the store in line with the answer. `mark` gets what is to be remembered of it. */
+static int answer_apply(struct answer *answer, enum dns_mirror_kind kind, struct slice name,
+                        struct mark *mark)
+{
+    struct mark before = {0};
+    char old_node[CATALOG_NAME_BYTES_MAX];
+    struct slice first = SLICE_EMPTY;
+    int rc = mark_get(&answer->txn, kind, name, &before);
+
+    if (rc != 0 && rc != STORE_ENOTFOUND) {
+        return rc;
+    }
+    /* Copied: the first write ends what was borrowed. */
+    const size_t old_size = before.name.size <= sizeof(old_node) ? before.name.size : 0;
+
+    memcpy(old_node, old_size == 0 ? "" : before.name.data, old_size);
+    if (kind == DNS_MIRROR_ADDRESS) {
+        mark->exists = true;
+        return answer_apply_addresses(answer);
+    }
+    /* Another cluster, or one that was made anew, counts from the start again. */
+    answer->before = before.index;
+    rc = 0;
+    if (before.index > answer->index) {
+        answer->known = (struct buffer){0};
+        rc = remove_all(&answer->txn, STORE_INDEX, SLICE_LITERAL(NODE_PREFIX));
+    }
+    rc = rc == 0 ? answer_register_all(answer, &first) : rc;
+    mark->exists = first.size > 0;
+    if (rc == 0) {
+        rc = answer_remove_checks(answer);
+    }
+    if (rc == 0 && kind == DNS_MIRROR_SERVICE) {
+        return answer_remove_instances(answer);
+    }
+    mark->name = first;
+    if (rc == 0 && old_size > 0 && !slice_equal_nocase(first, slice_from(old_node, old_size))) {
+        /* The name stood for another node, which only this mark may have kept. */
+        rc = mark_put(&answer->txn, kind, name, mark);
+        rc = rc == 0 ? node_release(answer, slice_from(old_node, old_size)) : rc;
+    }
+    return rc;
+}
+
+int mirror_store_put(struct store *store, enum dns_mirror_kind kind, struct slice name,
+                     uint64_t index, struct slice records, struct buffer *known,
+                     struct mirror_told *out, struct errmsg *err)
+{
+    struct answer answer = {.index = index,
+                            .service = kind == DNS_MIRROR_SERVICE ? name : SLICE_EMPTY,
+                            .records = records,
+                            .known = *known,
+                            .err = err};
+    struct mark mark = {.index = index, .name = SLICE_EMPTY};
+    int rc = answer_begin(&answer, store);
+
+    if (rc == 0) {
+        rc = answer_apply(&answer, kind, name, &mark);
+    }
+    if (rc == 0) {
+        rc = mark_put(&answer.txn, kind, name, &mark);
+    }
+    struct buffer told = answer.told;
+
+    answer.told = (struct buffer){0};
+    rc = answer_end(&answer, rc);
+    if (rc == 0) {
+        out->exists = mark.exists;
+        out->news = kind == DNS_MIRROR_ADDRESS || told.size != known->size ||
+                    (told.size > 0 && memcmp(told.data, known->data, told.size) != 0);
+        buffer_deinit(known);
+        *known = told;
+    } else {
+        buffer_deinit(&told);
+    }
+    return rc;
+}
+
+int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct slice name)
+{
+    struct answer answer = {.index = UINT64_MAX, /* newer than all */
+                            .service = kind == DNS_MIRROR_SERVICE ? name : SLICE_EMPTY,
+                            .records = SLICE_EMPTY};
+    char key[MARK_KEY_BYTES];
+    struct mark mark = {.name = SLICE_EMPTY};
+    int rc = answer_begin(&answer, store);
+
+    if (rc == 0) {
+        rc = answer_apply(&answer, kind, name, &mark);
+    }
+    if (rc == 0) {
+        rc = store_delete(&answer.txn, STORE_SETTING, mark_key(key, kind, name));
+    }
+    return answer_end(&answer, rc == STORE_ENOTFOUND ? 0 : rc);
+}
+
+struct each {
+    void (*visit)(void *context, enum dns_mirror_kind kind, struct slice name, uint64_t index,
+                  bool exists);
+    void *context;
+};
+
+static void each_mark(void *context, enum dns_mirror_kind kind, const struct mark *mark,
+                      struct slice name)
+{
+    const struct each *each = context;
+
+    each->visit(each->context, kind, name, mark->index, mark->exists);
+}
+
+int mirror_store_each(struct store *store,
+                      void (*visit)(void *context, enum dns_mirror_kind kind, struct slice name,
+                                    uint64_t index, bool exists),
+                      void *context)
+{
+    struct each each = {visit, context};
+    struct store_txn txn;
+    int rc = store_read_begin(store, &txn);
+
+    if (rc == 0) {
+        rc = marks_visit(&txn, SLICE_LITERAL(MARK_PREFIX), each_mark, &each);
+        store_read_end(&txn);
+    }
+    return rc;
+}

@@ -1,0 +1,370 @@
+#include "server/reconcile/reconcile.h"
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/base/duration.h"
+#include "server/base/log.h"
+#include "server/base/metrics.h"
+#include "server/gossip/membership.h"
+#include "server/replica/replica.h"
+#include "server/state/command.h"
+
+/* A command on its way. Its answer may come after reconcile_stop: then `reconcile` is NULL. */
+struct reconcile_proposal {
+    struct reconcile *reconcile;
+    struct reconcile_proposal *next;
+    struct reconcile_proposal **link; /* what points at this one */
+};
+
+static void reconcile_on_done(void *context, enum replica_error error,
+                              const struct command_result *result)
+{
+    struct reconcile_proposal *proposal = context;
+    struct reconcile *reconcile = proposal->reconcile;
+
+    if (reconcile == NULL) {
+        free(proposal);
+        return;
+    }
+    if (error != REPLICA_OK || result->status == COMMAND_REFUSED) {
+        log_write(LOG_WARN, "agent.leader",
+                  "failed to reconcile a member, will retry: error=\"%s\"",
+                  error != REPLICA_OK ? replica_strerror(error) : result->error.text);
+    }
+    *proposal->link = proposal->next;
+    if (proposal->next != NULL) {
+        proposal->next->link = proposal->link;
+    }
+    free(proposal);
+    assert(reconcile->in_flight > 0);
+    reconcile->in_flight--;
+    if (reconcile->in_flight == 0 && reconcile->again) {
+        reconcile_soon(reconcile);
+    }
+}
+
+static void reconcile_propose(struct reconcile *reconcile, const struct buffer *command,
+                              const struct journal_entry *evidence)
+{
+    struct reconcile_proposal *proposal = calloc(1, sizeof(*proposal));
+
+    if (proposal == NULL || command->failed) {
+        free(proposal); /* No memory: the next turn of the timer tries again. */
+        return;
+    }
+    proposal->reconcile = reconcile;
+    proposal->next = reconcile->proposals;
+    proposal->link = &reconcile->proposals;
+    if (proposal->next != NULL) {
+        proposal->next->link = &proposal->next;
+    }
+    reconcile->proposals = proposal;
+    reconcile->in_flight++;
+    replica_attest(reconcile->options.replica, buffer_slice(command), evidence, reconcile_on_done,
+                   proposal);
+}
+
+/* The verdict as an entry of the journal, which borrows from `name` and `witnesses`. */
+static struct journal_entry reconcile_testify(const struct reconcile *reconcile,
+                                              enum catalog_member_status status, struct slice name,
+                                              struct buffer *witnesses)
+{
+    const struct membership *membership = reconcile->options.membership;
+    struct journal_entry entry = {.kind = JOURNAL_MEMBER_FAILED, .text[JOURNAL_NODE] = name};
+    size_t voters;
+
+    if (status != CATALOG_MEMBER_FAILED && status != CATALOG_MEMBER_SILENT) {
+        entry.kind = status == CATALOG_MEMBER_ALIVE ? JOURNAL_MEMBER_ALIVE : JOURNAL_MEMBER_LEFT;
+        return entry;
+    }
+    for (size_t i = 0; i < membership_count(membership) && witnesses->size == 0; i++) {
+        const struct member *member = membership_at(membership, i);
+
+        if (slice_equal_nocase(slice_from_text(member->name), name)) {
+            (void)replica_accusers(reconcile->options.replica, &member->id, &voters, witnesses);
+            entry.text[JOURNAL_WITNESSES] = buffer_slice(witnesses);
+            entry.text[JOURNAL_DETAIL] =
+                slice_from_text(member->server_port != 0 ? "server" : "agent");
+        }
+    }
+    return entry;
+}
+
+static void reconcile_on_difference(void *context, enum catalog_member_status status,
+                                    struct slice name, const struct buffer *command)
+{
+    static const char *const texts[] = {
+        [CATALOG_MEMBER_ALIVE] = "alive, marking health passing",
+        [CATALOG_MEMBER_FAILED] = "failed, marking health critical",
+        [CATALOG_MEMBER_GONE] = "gone, removing what nobody checks any more",
+        [CATALOG_MEMBER_SILENT] = "failed, marking health critical; its sessions live on for now",
+        [CATALOG_MEMBER_REMOVED] = "gone, removing it with its sessions",
+    };
+
+    log_write(LOG_INFO, "agent.leader", "member %.*s is %s", (int)name.size, name.data,
+              texts[status]);
+    struct buffer witnesses = {0};
+    const struct journal_entry evidence = reconcile_testify(context, status, name, &witnesses);
+
+    reconcile_propose(context, command, &evidence);
+    buffer_deinit(&witnesses);
+}
+
+/* --- whom this server holds for failed --- */
+
+static int reconcile_compare_ids(const void *left, const void *right)
+{
+    return memcmp(left, right, UUID_BYTES);
+}
+
+static void reconcile_accuse(const struct reconcile *reconcile)
+{
+    const struct membership *membership = reconcile->options.membership;
+    struct buffer ids = {0};
+
+    for (size_t i = 0; i < membership_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+
+        if (member->status == MEMBER_FAILED && member->silent && !uuid_is_zero(&member->id)) {
+            buffer_append(&ids, member->id.bytes, UUID_BYTES);
+        }
+    }
+    if (ids.size > 0) {
+        qsort(ids.data, ids.size / UUID_BYTES, UUID_BYTES, reconcile_compare_ids);
+    }
+    if (!ids.failed) {
+        replica_accuse(reconcile->options.replica, buffer_slice(&ids));
+    }
+    buffer_deinit(&ids);
+}
+
+/* --- comparing --- */
+
+static enum reconcile_rumour reconcile_rumour(const struct member *member)
+{
+    switch (member->status) {
+    case MEMBER_ALIVE:
+    case MEMBER_LEAVING:
+        return RECONCILE_ALIVE;
+    case MEMBER_FAILED:
+        return RECONCILE_FAILED;
+    case MEMBER_LEFT:
+        break;
+    }
+    return RECONCILE_LEFT;
+}
+
+/* A new leader begins to count when it is elected: others' times are not known. */
+static uint64_t reconcile_since_ms(const struct reconcile *reconcile, const struct member *member)
+{
+    return member->changed_ms > reconcile->leader_since_ms ? member->changed_ms
+                                                           : reconcile->leader_since_ms;
+}
+
+static void reconcile_judge_member(struct reconcile *reconcile, const struct member *member,
+                                   uint64_t now_ms, struct reconcile_member *out)
+{
+    const struct reconcile_limits *limits = &reconcile->options.limits;
+    struct reconcile_evidence evidence = {
+        .rumour = reconcile_rumour(member),
+        .since_ms = duration_since_ms(reconcile_since_ms(reconcile, member), now_ms),
+        .unsynced = member_tag(member, MEMBER_TAG_UNSYNCED).size > 0,
+        .session_check_grace_ms = limits->session_check_grace_ms,
+        .leave_ends_sessions = limits->leave_ends_sessions,
+    };
+
+    evidence.accusers =
+        replica_accusers(reconcile->options.replica, &member->id, &evidence.voters, NULL);
+    const struct reconcile_verdict verdict = reconcile_judge(&evidence);
+
+    out->status = verdict.status;
+    out->unsynced = verdict.unsynced;
+    if (verdict.until_ms < UINT64_MAX && now_ms + verdict.until_ms < reconcile->wake_ms) {
+        reconcile->wake_ms = now_ms + verdict.until_ms;
+    }
+}
+
+static void reconcile_on_sought(void *context, const char *failure)
+{
+    (void)context;
+    (void)failure; /* Whoever was found is a member now. */
+}
+
+/* Nobody has heard of the node's member: the servers may all be new. Asks at its address, a few at
+ * a time: one that answers tells of all others. */
+static void reconcile_seek(void *context, struct slice address)
+{
+    struct reconcile *reconcile = context;
+    char text[64];
+
+    if (reconcile->seen++ >= reconcile->sought &&
+        reconcile->seen <= reconcile->sought + RECONCILE_SEEK_MAX &&
+        slice_copy_text(address, text, sizeof(text))) {
+        membership_join(reconcile->options.membership, text, reconcile_on_sought, NULL);
+    }
+}
+
+static bool reconcile_compare_view(struct reconcile *reconcile, struct store_txn *txn,
+                                   struct reconcile_view *view)
+{
+    const struct reconcile_findings findings = {
+        .context = reconcile, .say = reconcile_on_difference, .seek = reconcile_seek};
+    struct replica_peer peers[REPLICA_HEALTH_MAX];
+    struct slice server_ids[REPLICA_HEALTH_MAX];
+
+    view->server_ids = server_ids;
+    view->server_count = replica_peers(reconcile->options.replica, peers, REPLICA_HEALTH_MAX);
+    assert(view->server_count <= REPLICA_HEALTH_MAX);
+    for (size_t i = 0; i < view->server_count; i++) {
+        server_ids[i] = slice_from_text(peers[i].id);
+    }
+    reconcile->seen = 0;
+    const bool whole = reconcile_compare(txn, view, &findings);
+
+    reconcile->sought += RECONCILE_SEEK_MAX;
+    if (reconcile->sought >= reconcile->seen) {
+        reconcile->sought = 0;
+    }
+    return whole;
+}
+
+/* False: there is more to do. */
+static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, uint64_t now_ms)
+{
+    const struct membership *membership = reconcile->options.membership;
+    const size_t count = membership_count(membership);
+    struct reconcile_member *members = calloc(count, sizeof(*members));
+    char(*ids)[UUID_TEXT_BYTES + 1] = calloc(count, sizeof(*ids));
+    struct reconcile_view view = {
+        .datacenter = reconcile->options.datacenter,
+        .now_ms = now_ms,
+        .members = members,
+        .strangers = &reconcile->strangers,
+        .session_check_grace_ms = reconcile->options.limits.session_check_grace_ms,
+    };
+    bool whole = true;
+
+    for (size_t i = 0; i < count && members != NULL && ids != NULL; i++) {
+        const struct member *member = membership_at(membership, i);
+
+        if (uuid_is_zero(&member->id)) {
+            continue; /* Nobody's node: a tool that watches. */
+        }
+        uuid_format(&member->id, ids[i]);
+        struct reconcile_member *out = &members[view.member_count++];
+        *out = (struct reconcile_member){
+            .id = slice_from_text(ids[i]),
+            .name = slice_from_text(member->name),
+            .address = slice_from_text(member->address),
+            .server_port = member->server_port,
+        };
+        reconcile_judge_member(reconcile, member, now_ms, out);
+    }
+    if (view.member_count > 0) { /* Else there is no memory: it is compared again. */
+        whole = reconcile_compare_view(reconcile, txn, &view);
+    }
+    free(ids);
+    free(members);
+    return whole;
+}
+
+/* Whether this server leads, and nothing that it has said is still on its way. */
+static bool reconcile_may_compare(struct reconcile *reconcile, uint64_t now_ms)
+{
+    if (!replica_is_leader(reconcile->options.replica)) {
+        if (reconcile->leader_since_ms != 0) {
+            reconcile_strangers_deinit(&reconcile->strangers);
+        }
+        reconcile->leader_since_ms = 0;
+        reconcile->again = false;
+        return false;
+    }
+    if (reconcile->leader_since_ms == 0) {
+        reconcile->leader_since_ms = now_ms == 0 ? 1 : now_ms;
+    }
+    reconcile->again = reconcile->in_flight > 0; /* It changes what there is to do. */
+    return !reconcile->again;
+}
+
+static void reconcile_all(struct reconcile *reconcile)
+{
+    const uint64_t now_ms = uv_now(reconcile->options.loop);
+    const uint64_t start_ns = uv_hrtime();
+    struct store_txn txn;
+
+    reconcile->wake_ms = now_ms + RECONCILE_MS;
+    reconcile_accuse(reconcile);
+    if (!reconcile_may_compare(reconcile, now_ms) ||
+        store_read_begin(reconcile->options.store, &txn) != STORE_OK) {
+        return; /* The timer comes again. */
+    }
+    reconcile->again = !reconcile_with(reconcile, &txn, now_ms);
+    store_read_end(&txn);
+    const uint64_t spent_ns = uv_hrtime() - start_ns;
+
+    reconcile->rest_ms = now_ms + RECONCILE_SHARE * spent_ns / 1000000;
+    metrics_time_ns(reconcile->options.metrics, METRIC_LEADER_RECONCILE, spent_ns);
+}
+
+/* --- life --- */
+
+static void reconcile_on_timer(uv_timer_t *timer);
+
+static void reconcile_schedule(struct reconcile *reconcile, uint64_t due_ms)
+{
+    const uint64_t now_ms = uv_now(reconcile->options.loop);
+
+    if (due_ms < reconcile->rest_ms) {
+        due_ms = reconcile->rest_ms;
+    }
+    (void)uv_timer_start(&reconcile->timer, reconcile_on_timer,
+                         due_ms > now_ms ? due_ms - now_ms : 0, 0);
+}
+
+static void reconcile_on_timer(uv_timer_t *timer)
+{
+    struct reconcile *reconcile = timer->data;
+
+    assert(reconcile->running);
+    reconcile_all(reconcile);
+    /* Always in the future: the loop must get to its sockets between two calls. */
+    reconcile_schedule(reconcile, reconcile->wake_ms + 1);
+}
+
+void reconcile_soon(struct reconcile *reconcile)
+{
+    if (reconcile->running) {
+        reconcile_schedule(reconcile, 0);
+    }
+}
+
+void reconcile_set_limits(struct reconcile *reconcile, const struct reconcile_limits *limits)
+{
+    reconcile->options.limits = *limits;
+    reconcile_soon(reconcile);
+}
+
+void reconcile_start(struct reconcile *reconcile, const struct reconcile_options *options)
+{
+    assert(!reconcile->running);
+    *reconcile = (struct reconcile){.options = *options, .running = true};
+    (void)uv_timer_init(options->loop, &reconcile->timer); /* Cannot fail. */
+    reconcile->timer.data = reconcile;
+    reconcile_soon(reconcile);
+}
+
+void reconcile_stop(struct reconcile *reconcile)
+{
+    if (!reconcile->running) {
+        return;
+    }
+    for (struct reconcile_proposal *it = reconcile->proposals; it != NULL; it = it->next) {
+        it->reconcile = NULL; /* Its answer may still come; it frees itself then. */
+    }
+    reconcile->proposals = NULL;
+    reconcile->running = false;
+    reconcile_strangers_deinit(&reconcile->strangers);
+    uv_close((uv_handle_t *)&reconcile->timer, NULL);
+}

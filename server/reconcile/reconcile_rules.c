@@ -1,0 +1,394 @@
+#include "server/reconcile/reconcile_rules.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/base/version.h"
+#include "server/state/command.h"
+
+static const char ALIVE_OUTPUT[] = "Agent alive and reachable";
+static const char FAILED_OUTPUT[] = "Agent not live or unreachable";
+
+/* --- one member --- */
+
+static struct reconcile_verdict reconcile_judge_failed(const struct reconcile_evidence *evidence,
+                                                       uint64_t since_ms)
+{
+    const uint64_t grace_ms = evidence->session_check_grace_ms;
+
+    return since_ms < grace_ms ? (struct reconcile_verdict){.status = CATALOG_MEMBER_SILENT,
+                                                            .until_ms = grace_ms - since_ms}
+                               : (struct reconcile_verdict){.status = CATALOG_MEMBER_FAILED,
+                                                            .until_ms = UINT64_MAX};
+}
+
+struct reconcile_verdict reconcile_judge(const struct reconcile_evidence *evidence)
+{
+    struct reconcile_verdict verdict = {.until_ms = UINT64_MAX};
+
+    if (evidence->rumour == RECONCILE_LEFT) {
+        verdict.status =
+            evidence->leave_ends_sessions ? CATALOG_MEMBER_REMOVED : CATALOG_MEMBER_GONE;
+    } else if (evidence->accusers > evidence->voters / 2) {
+        /* Others may be faster: here it has not failed yet. */
+        verdict = reconcile_judge_failed(
+            evidence, evidence->rumour == RECONCILE_FAILED ? evidence->since_ms : 0);
+    } else if (evidence->rumour == RECONCILE_ALIVE) {
+        verdict.status = CATALOG_MEMBER_ALIVE;
+        if (evidence->unsynced && evidence->since_ms < RECONCILE_UNSYNCED_MS) {
+            verdict.unsynced = true;
+            verdict.until_ms = RECONCILE_UNSYNCED_MS - evidence->since_ms;
+        }
+    }
+    return verdict;
+}
+
+/* --- members by a text --- */
+
+/* Open addressing: places in view->members, plus 1; 0 is free. */
+struct reconcile_index {
+    uint32_t *slots;
+    size_t mask;
+};
+
+static uint64_t reconcile_hash(struct slice text)
+{
+    uint64_t hash = 0xcbf29ce484222325; /* FNV-1a */
+
+    for (size_t i = 0; i < text.size; i++) {
+        hash = (hash ^ (uint8_t)slice_lower(text.data[i])) * 0x100000001b3;
+    }
+    return hash ^ hash >> 32;
+}
+
+static bool reconcile_index_init(struct reconcile_index *index, size_t count)
+{
+    size_t slots = 16;
+
+    while (slots < 2 * count) {
+        slots *= 2;
+    }
+    index->mask = slots - 1;
+    index->slots = calloc(slots, sizeof(*index->slots));
+    return index->slots != NULL;
+}
+
+struct reconcile_comparison {
+    struct store_txn *txn;
+    const struct reconcile_view *view;
+    const struct reconcile_findings *findings;
+    struct reconcile_index by_id;
+    struct reconcile_index living; /* by name */
+    size_t said;
+};
+
+static struct slice reconcile_key(const struct reconcile_comparison *comparison,
+                                  const struct reconcile_index *index, uint32_t place)
+{
+    const struct reconcile_member *member = &comparison->view->members[place - 1];
+
+    return index == &comparison->living ? member->name : member->id;
+}
+
+/* The slot of the member that has the text, or the free one where it would be. */
+static uint32_t *reconcile_slot(const struct reconcile_comparison *comparison,
+                                const struct reconcile_index *index, struct slice text)
+{
+    size_t at = reconcile_hash(text) & index->mask;
+
+    while (index->slots[at] != 0 &&
+           !slice_equal_nocase(reconcile_key(comparison, index, index->slots[at]), text)) {
+        at = (at + 1) & index->mask;
+    }
+    return &index->slots[at];
+}
+
+/* False: no memory. */
+static bool reconcile_index_members(struct reconcile_comparison *comparison)
+{
+    const struct reconcile_view *view = comparison->view;
+
+    if (!reconcile_index_init(&comparison->by_id, view->member_count) ||
+        !reconcile_index_init(&comparison->living, view->member_count)) {
+        return false;
+    }
+    for (size_t i = 0; i < view->member_count; i++) {
+        const struct reconcile_member *member = &view->members[i];
+
+        *reconcile_slot(comparison, &comparison->by_id, member->id) = (uint32_t)i + 1;
+        if (member->status == CATALOG_MEMBER_ALIVE) {
+            *reconcile_slot(comparison, &comparison->living, member->name) = (uint32_t)i + 1;
+        }
+    }
+    return true;
+}
+
+/* --- what the catalog should have --- */
+
+/* The "consul" service as Consul 1.8 registers it (conformance: catalog-services-local). */
+static struct catalog_service reconcile_service(const struct reconcile_member *member,
+                                                struct buffer *meta)
+{
+    static const char *const pairs[] = {
+        "non_voter",
+        "false",
+        "raft_version",
+        "3",
+        "serf_protocol_current",
+        "2",
+        "serf_protocol_max",
+        "5",
+        "serf_protocol_min",
+        "1",
+        "version",
+        PROCONSUL_CONSUL_VERSION,
+    };
+    const uint32_t count = sizeof(pairs) / sizeof(pairs[0]);
+
+    buffer_clear(meta);
+    for (uint32_t i = 0; i < count; i++) {
+        strings_pack_add(meta, slice_from_text(pairs[i]));
+    }
+    return (struct catalog_service){
+        .node = member->name,
+        .kind = SLICE_EMPTY,
+        .id = SLICE_LITERAL(CATALOG_CONSUL_SERVICE_ID),
+        .name = SLICE_LITERAL(CATALOG_CONSUL_SERVICE_ID),
+        .tags = strings_from_packed(SLICE_EMPTY, 0),
+        .meta = strings_from_packed(buffer_slice(meta), count),
+        .address = SLICE_EMPTY,
+        .tagged_addresses = STRINGS_NULL,
+        .port = member->server_port,
+        .weight_passing = 1,
+        .weight_warning = 1,
+        .extra = SLICE_EMPTY,
+    };
+}
+
+/* Has the catalog say so of the member, unless it does. */
+static void reconcile_member_is(struct reconcile_comparison *comparison,
+                                const struct reconcile_member *member,
+                                enum catalog_member_status status)
+{
+    const bool alive = status == CATALOG_MEMBER_ALIVE;
+    const struct catalog_check check = {
+        .node = member->name,
+        .id = SLICE_LITERAL(CATALOG_SERF_CHECK_ID),
+        .name = SLICE_LITERAL("Serf Health Status"),
+        .status = alive ? SLICE_LITERAL("passing") : SLICE_LITERAL("critical"),
+        .output = alive ? SLICE_LITERAL(ALIVE_OUTPUT) : SLICE_LITERAL(FAILED_OUTPUT),
+        .service_tags = STRINGS_NULL,
+    };
+    struct buffer meta = {0};
+    struct buffer check_bytes = {0};
+    struct buffer checks = {0};
+    struct buffer command = {0};
+
+    catalog_check_encode(&check_bytes, &check);
+    buffer_put_string(&checks, buffer_slice(&check_bytes));
+    const struct catalog_registration registration = {
+        .node = {.id = member->id,
+                 .name = member->name,
+                 .address = member->address,
+                 .datacenter = slice_from_text(comparison->view->datacenter),
+                 .tagged_addresses = STRINGS_NULL,
+                 .meta = STRINGS_NULL},
+        .has_service = alive && member->server_port != 0,
+        .service = reconcile_service(member, &meta),
+        .check_count = 1,
+        .checks = buffer_slice(&checks),
+    };
+    if (!checks.failed && !meta.failed && comparison->said < RECONCILE_SAID_MAX &&
+        !catalog_member_is_settled(comparison->txn, status, &registration)) {
+        comparison->said++;
+        command_encode_member(&command, status, &registration);
+        comparison->findings->say(comparison->findings->context, status, member->name, &command);
+    }
+    buffer_deinit(&command);
+    buffer_deinit(&checks);
+    buffer_deinit(&check_bytes);
+    buffer_deinit(&meta);
+}
+
+/* Whether the member's own node is critical. What stood there before it failed must not be named
+ * again before its agent has said what is true now: it may have been the primary. */
+static bool reconcile_is_critical(const struct reconcile_comparison *comparison,
+                                  const struct reconcile_member *member)
+{
+    struct catalog_node node;
+    struct catalog_check check;
+
+    return catalog_node_get(comparison->txn, member->name, &node) == STORE_OK &&
+           slice_equal_nocase(node.id, member->id) &&
+           catalog_check_get(comparison->txn, node.name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID),
+                             &check) == STORE_OK &&
+           catalog_check_is_critical(&check);
+}
+
+/* --- nodes that no member stands behind --- */
+
+struct reconcile_stranger {
+    uint64_t hash; /* of the node's id */
+    uint64_t since_ms;
+};
+
+static int reconcile_compare_strangers(const void *left, const void *right)
+{
+    const struct reconcile_stranger *a = left;
+    const struct reconcile_stranger *b = right;
+
+    return (a->hash > b->hash) - (a->hash < b->hash);
+}
+
+/* How long the leader has missed the node's member; from the first time on that it is asked. */
+static uint64_t reconcile_missed_ms(const struct reconcile_view *view, struct slice id)
+{
+    struct reconcile_strangers *strangers = view->strangers;
+    struct reconcile_stranger stranger = {reconcile_hash(id), view->now_ms};
+    const struct reconcile_stranger *known =
+        strangers->known.size == 0
+            ? NULL
+            : bsearch(&stranger, strangers->known.data, strangers->known.size / sizeof(stranger),
+                      sizeof(stranger), reconcile_compare_strangers);
+
+    if (known != NULL) {
+        stranger.since_ms = known->since_ms;
+    }
+    buffer_append(&strangers->next, &stranger, sizeof(stranger));
+    return view->now_ms - stranger.since_ms;
+}
+
+/* Those that were not met again are forgotten. */
+static void reconcile_strangers_turn(struct reconcile_strangers *strangers)
+{
+    const struct buffer known = strangers->known;
+
+    if (strangers->next.failed) {
+        buffer_clear(&strangers->next); /* No memory: the old ones stay known. */
+        return;
+    }
+    if (strangers->next.size > 0) {
+        qsort(strangers->next.data, strangers->next.size / sizeof(struct reconcile_stranger),
+              sizeof(struct reconcile_stranger), reconcile_compare_strangers);
+    }
+    strangers->known = strangers->next;
+    strangers->next = known;
+    buffer_clear(&strangers->next);
+}
+
+void reconcile_strangers_deinit(struct reconcile_strangers *strangers)
+{
+    buffer_deinit(&strangers->known);
+    buffer_deinit(&strangers->next);
+}
+
+static bool reconcile_is_server(const struct reconcile_view *view, struct slice id)
+{
+    for (size_t i = 0; i < view->server_count; i++) {
+        if (slice_equal_nocase(view->server_ids[i], id)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* What is to be said of a node whose member nobody knows; 0: nothing yet. A leader may know less
+ * than there is: the servers may all be new, and the client agents still looking for them. */
+static enum catalog_member_status reconcile_missed(const struct reconcile_comparison *comparison,
+                                                   const struct catalog_node *node)
+{
+    const struct reconcile_view *view = comparison->view;
+    const uint64_t missed_ms = reconcile_missed_ms(view, node->id);
+
+    if (missed_ms < RECONCILE_UNSEEN_MS) {
+        if (comparison->findings->seek != NULL) {
+            comparison->findings->seek(comparison->findings->context, node->address);
+        }
+        return 0;
+    }
+    if (missed_ms >= RECONCILE_FORGET_MS && !reconcile_is_server(view, node->id)) {
+        return CATALOG_MEMBER_GONE;
+    }
+    return missed_ms - RECONCILE_UNSEEN_MS < view->session_check_grace_ms ? CATALOG_MEMBER_SILENT
+                                                                          : CATALOG_MEMBER_FAILED;
+}
+
+/* Those without a serfHealth never had a member: clients registered them. */
+static void reconcile_stranger(struct reconcile_comparison *comparison,
+                               const struct catalog_node *node)
+{
+    const struct reconcile_member stranger = {
+        .id = node->id, .name = node->name, .address = node->address};
+    struct catalog_check check;
+    enum catalog_member_status status;
+
+    if (catalog_check_get(comparison->txn, node->name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID),
+                          &check) != STORE_OK ||
+        *reconcile_slot(comparison, &comparison->living, node->name) != 0) {
+        return;
+    }
+    if (node->id.size == 0) {
+        status = catalog_node_is_retired(comparison->txn, node) ? CATALOG_MEMBER_GONE : 0;
+    } else {
+        status = *reconcile_slot(comparison, &comparison->by_id, node->id) != 0
+                     ? CATALOG_MEMBER_GONE /* Its member has another name by now. */
+                     : reconcile_missed(comparison, node);
+    }
+    if (status != 0) {
+        reconcile_member_is(comparison, &stranger, status);
+    }
+}
+
+/* --- all --- */
+
+static void reconcile_compare_members(struct reconcile_comparison *comparison)
+{
+    const struct reconcile_view *view = comparison->view;
+
+    for (size_t i = 0; i < view->member_count; i++) {
+        const struct reconcile_member *member = &view->members[i];
+        const uint32_t heir = *reconcile_slot(comparison, &comparison->living, member->name);
+
+        /* Where a living member has the name, the node is that one's, and what becomes of those who
+         * had the name before concerns nobody. */
+        if (member->status != 0 && (member->status == CATALOG_MEMBER_ALIVE || heir == 0) &&
+            !(member->unsynced && reconcile_is_critical(comparison, member))) {
+            reconcile_member_is(comparison, member, member->status);
+        }
+    }
+}
+
+/* All nodes are gone through even if nothing more may be said, so that no stranger is forgotten. */
+static void reconcile_compare_nodes(struct reconcile_comparison *comparison)
+{
+    struct catalog_scan scan;
+    struct catalog_node node;
+
+    if (catalog_nodes_begin(&scan, comparison->txn) != STORE_OK) {
+        return;
+    }
+    while (catalog_nodes_next(&scan, &node) == STORE_OK) {
+        const uint32_t place = *reconcile_slot(comparison, &comparison->by_id, node.id);
+
+        if (place == 0 ||
+            !slice_equal_nocase(comparison->view->members[place - 1].name, node.name)) {
+            reconcile_stranger(comparison, &node);
+        }
+    }
+    catalog_scan_end(&scan);
+    reconcile_strangers_turn(comparison->view->strangers);
+}
+
+bool reconcile_compare(struct store_txn *txn, const struct reconcile_view *view,
+                       const struct reconcile_findings *findings)
+{
+    struct reconcile_comparison comparison = {.txn = txn, .view = view, .findings = findings};
+
+    if (reconcile_index_members(&comparison)) {
+        reconcile_compare_members(&comparison);
+        reconcile_compare_nodes(&comparison);
+    }
+    free(comparison.by_id.slots);
+    free(comparison.living.slots);
+    return comparison.said < RECONCILE_SAID_MAX;
+}

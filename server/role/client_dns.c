@@ -1,0 +1,436 @@
+#include "server/role/client_dns.h"
+
+#include <assert.h>
+#include <limits.h>
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "server/base/log.h"
+#include "server/mirror/mirror.h"
+#include "server/snapshot/snapshot.h"
+
+enum {
+    TICK_MS = 1000, /* between updates of the mirror's age in the responder */
+    WAIT_S = 60,    /* of a blocking query: a server that has lost its leader says so then */
+    ANSWER_MS = WAIT_S * 1000 * 17 / 16 + 5000, /* up to a sixteenth is added to the wait */
+    SAVE_MS = 2000,                             /* after a change, for others to come with it */
+    WANTS_BYTES_MAX = 64 * 1024,                /* of names that DNS threads ask for in one turn */
+};
+
+#define STORE_BYTES ((size_t)64 << 20)
+
+/* A subject's question to the servers. */
+struct client_dns_fetch {
+    struct client_dns *dns;
+    struct upstream_call *call; /* NULL: none is under way */
+};
+
+struct client_dns {
+    struct host_dns *dns;
+    struct upstream *upstream;
+    const struct acl_settings *acl;
+    struct store *store;
+    struct mirror *mirror;
+    struct dns_mirror source;
+    uv_timer_t timer; /* until the mirror has something to do */
+    uv_timer_t save_timer;
+    uv_async_t async; /* there are `wants` */
+    unsigned handles; /* open */
+    pthread_mutex_t lock;
+    struct buffer wants;            /* under the lock: u8 kind and a string for each */
+    struct snapshot_dir *snapshots; /* NULL: nothing outlives the process */
+    struct snapshot_writer *writer; /* writes in a worker; NULL: none does */
+    uv_work_t save;
+    int save_rc;
+    struct errmsg save_err;
+    uint64_t saved; /* the mirror's version that the folder has, or will have */
+    bool stopped;
+    struct client_dns_fetch fetches[MIRROR_SUBJECTS_MAX];
+};
+
+static uint64_t dns_now_ms(void)
+{
+    return uv_hrtime() / 1000000; /* the monotonic clock, as DNS reads it */
+}
+
+static void dns_turn(struct client_dns *dns);
+
+static void dns_on_timer(uv_timer_t *timer)
+{
+    dns_turn(timer->data);
+}
+
+static void dns_on_save_timer(uv_timer_t *timer);
+
+/* Lets the mirror ask what is due. */
+static void dns_turn(struct client_dns *dns)
+{
+    const uint64_t now_ms = dns_now_ms();
+    const uint64_t next_ms = mirror_turn(dns->mirror, now_ms);
+
+    (void)uv_timer_start(&dns->timer, dns_on_timer, next_ms > now_ms ? next_ms - now_ms : 0, 0);
+    if (dns->snapshots != NULL && dns->writer == NULL &&
+        dns->saved != mirror_version(dns->mirror) &&
+        !uv_is_active((uv_handle_t *)&dns->save_timer)) {
+        (void)uv_timer_start(&dns->save_timer, dns_on_save_timer, SAVE_MS, 0);
+    }
+}
+
+/* --- what the mirror needs --- */
+
+static void fetch_on_answer(void *context, const struct upstream_answer *answer)
+{
+    struct client_dns_fetch *fetch = context;
+    struct client_dns *dns = fetch->dns;
+    const bool good = answer->status == 200;
+
+    fetch->call = NULL;
+    mirror_answered(dns->mirror, dns_now_ms(), (unsigned)(fetch - dns->fetches),
+                    good ? answer->index : 0, good ? answer->body : SLICE_EMPTY);
+    dns_turn(dns);
+}
+
+static void fetch_put_name(struct buffer *out, struct slice name)
+{
+    for (size_t i = 0; i < name.size; i++) {
+        const char c = slice_lower(name.data[i]);
+
+        if ((c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '-' || c == '.') {
+            buffer_append_char(out, name.data[i]);
+        } else {
+            buffer_printf(out, "%%%02X", (unsigned)(unsigned char)name.data[i]);
+        }
+    }
+}
+
+static bool dns_fetch(void *context, unsigned place, const struct mirror_fetch *what)
+{
+    static const char *const paths[DNS_MIRROR_KINDS] = {"service/", "node/", "addresses"};
+    struct client_dns *dns = context;
+    struct client_dns_fetch *fetch = &dns->fetches[place];
+    struct buffer target = {0};
+    struct upstream_request request = {.method = "GET",
+                                       .token = acl_secret_for(dns->acl, ACL_USE_DNS),
+                                       .answer_ms = what->answer_ms,
+                                       .repeatable = true};
+
+    assert(fetch->call == NULL);
+    buffer_printf(&target, "/v1/internal/%s", paths[what->kind]);
+    if (what->kind != DNS_MIRROR_ADDRESS) {
+        fetch_put_name(&target, what->name);
+    }
+    if (what->index != 0) {
+        buffer_printf(&target, "?index=%llu&wait=%ds", (unsigned long long)what->index, WAIT_S);
+        request.answer_ms = ANSWER_MS;
+    } else if (what->stale) {
+        buffer_append_text(&target, "?stale");
+    }
+    request.target = buffer_slice(&target);
+    fetch->dns = dns;
+    fetch->call =
+        target.failed ? NULL : upstream_call(dns->upstream, &request, fetch_on_answer, fetch);
+    buffer_deinit(&target);
+    return fetch->call != NULL;
+}
+
+static void dns_cancel(void *context, unsigned place)
+{
+    struct client_dns *dns = context;
+
+    upstream_cancel(dns->fetches[place].call);
+    dns->fetches[place].call = NULL;
+}
+
+static uint32_t dns_asked_s(void *context, enum dns_mirror_kind kind, struct slice name)
+{
+    const struct client_dns *dns = context;
+    const struct dns_server *responder = host_dns_server(dns->dns);
+
+    return responder == NULL ? 0 : dns_server_asked_s(responder, kind, name);
+}
+
+static void dns_on_news(void *context)
+{
+    const struct client_dns *dns = context;
+
+    dns_server_mirrored(host_dns_server(dns->dns));
+}
+
+static void dns_on_confirmed(void *context, bool good)
+{
+    const struct client_dns *dns = context;
+
+    host_dns_confirmed(dns->dns, good);
+}
+
+/* --- what DNS needs --- */
+
+/* From a DNS thread. */
+static void dns_want(void *context, enum dns_mirror_kind kind, struct slice name)
+{
+    struct client_dns *dns = context;
+
+    (void)pthread_mutex_lock(&dns->lock);
+    if (dns->wants.size < WANTS_BYTES_MAX) { /* Else who waits for it asks again, or gives up. */
+        buffer_put_u8(&dns->wants, (uint8_t)kind);
+        buffer_put_string(&dns->wants, name);
+    }
+    (void)pthread_mutex_unlock(&dns->lock);
+    (void)uv_async_send(&dns->async); /* fails on closed handles only */
+}
+
+static void dns_on_wants(uv_async_t *async)
+{
+    struct client_dns *dns = async->data;
+
+    (void)pthread_mutex_lock(&dns->lock);
+    struct buffer wants = dns->wants;
+
+    dns->wants = (struct buffer){0};
+    (void)pthread_mutex_unlock(&dns->lock);
+
+    struct reader it = reader_from(buffer_slice(&wants));
+
+    while (it.at < it.end) {
+        const enum dns_mirror_kind kind = (enum dns_mirror_kind)reader_u8(&it);
+        const struct slice name = reader_string(&it);
+
+        if (it.failed) { /* There was no memory for it. */
+            break;
+        }
+        mirror_want(dns->mirror, dns_now_ms(), kind, name);
+    }
+    buffer_deinit(&wants);
+    dns_turn(dns);
+}
+
+static void dns_tick(void *context, struct dns_server *responder)
+{
+    const struct client_dns *dns = context;
+    const uint64_t fresh_ms = mirror_fresh_ms(dns->mirror, dns_now_ms());
+
+    if (fresh_ms != 0) {
+        dns_server_set_fresh(responder, fresh_ms);
+    }
+}
+
+static void dns_confirm(void *context)
+{
+    struct client_dns *dns = context;
+
+    mirror_confirm(dns->mirror, dns_now_ms());
+    dns_turn(dns);
+}
+
+/* --- what outlives the process --- */
+
+/* A snapshot names the cluster's servers. This one is of no cluster. */
+static const struct raft_configuration no_servers = {.count = 1,
+                                                     .servers = {{.id = 1, .voter = true}}};
+
+static void dns_release(struct client_dns *dns);
+
+static void save_run(uv_work_t *work)
+{
+    struct client_dns *dns = work->data;
+    struct snapshot_meta meta;
+
+    dns->save_rc = snapshot_writer_run(dns->writer, NULL, &meta, &dns->save_err);
+}
+
+static void save_on_done(uv_work_t *work, int status)
+{
+    struct client_dns *dns = work->data;
+
+    snapshot_writer_free(dns->writer);
+    dns->writer = NULL;
+    if (status == 0 && dns->save_rc != 0) {
+        log_write(LOG_WARN, "agent.dns", "cannot keep for a restart what DNS knows: %s",
+                  dns->save_err.text);
+    }
+    if (dns->stopped) {
+        dns_release(dns);
+    } else {
+        dns_turn(dns); /* It may have changed meanwhile. */
+    }
+}
+
+static void dns_on_save_timer(uv_timer_t *timer)
+{
+    struct client_dns *dns = timer->data;
+
+    assert(dns->writer == NULL);
+    dns->saved = mirror_version(dns->mirror);
+    dns->save.data = dns;
+    if (snapshot_writer_begin(dns->snapshots, dns->store, &no_servers, &dns->writer, NULL) == 0 &&
+        uv_queue_work(timer->loop, &dns->save, save_run, save_on_done) != 0) {
+        snapshot_writer_free(dns->writer);
+        dns->writer = NULL;
+    }
+}
+
+/* Loads the newest snapshot that can be read. Without one DNS begins with nothing. */
+static void dns_load(struct client_dns *dns, const char *data_dir)
+{
+    struct snapshot_meta metas[SNAPSHOT_KEPT];
+    struct errmsg err = {""};
+    char path[PATH_MAX];
+    size_t count = 0;
+
+    if ((size_t)snprintf(path, sizeof(path), "%s/dns", data_dir) >= sizeof(path) ||
+        snapshot_dir_open(path, &dns->snapshots, &err) != 0 ||
+        snapshot_list(dns->snapshots, metas, SNAPSHOT_KEPT, &count, &err) != 0) {
+        log_write(LOG_WARN, "agent.dns", "cannot read what DNS knew: %s", err.text);
+    }
+    for (size_t i = 0; i < count; i++) {
+        if (snapshot_load(dns->snapshots, &metas[i], dns->store, NULL, &err) == 0) {
+            return;
+        }
+        log_write(LOG_WARN, "agent.dns", "cannot read what DNS knew: %s", err.text);
+    }
+}
+
+/* The store is in memory: LMDB trusts its files, and would end the process over a damaged one. */
+static int dns_open(struct client_dns *dns, const char *data_dir, struct errmsg *err)
+{
+    const struct store_options options = {.bytes_max = STORE_BYTES};
+    struct mirror_options mirror = {.context = dns,
+                                    .fetch = dns_fetch,
+                                    .cancel = dns_cancel,
+                                    .asked_s = dns_asked_s,
+                                    .on_news = dns_on_news,
+                                    .on_confirmed = dns_on_confirmed};
+    struct store_load nothing;
+    bool wiped;
+
+    if (store_open(&options, &dns->store, &wiped, err) != 0) {
+        return -1;
+    }
+    mirror.store = dns->store;
+    if (data_dir != NULL) {
+        dns_load(dns, data_dir);
+    }
+    if (mirror_new(&mirror, dns_now_ms(), &dns->mirror, err) == 0) {
+        return 0;
+    }
+    log_write(LOG_WARN, "agent.dns", "what DNS knew is of another version: %s", err->text);
+    return store_load_begin(dns->store, &nothing) != 0 || store_load_commit(&nothing, 0, 0) != 0
+               ? errmsg_set(err, -1, "cannot empty the store of DNS")
+               : mirror_new(&mirror, dns_now_ms(), &dns->mirror, err);
+}
+
+/* --- life --- */
+
+static int dns_open_handles(struct client_dns *dns, uv_loop_t *loop, struct errmsg *err)
+{
+    if (uv_async_init(loop, &dns->async, dns_on_wants) != 0) {
+        return errmsg_set(err, -1, "cannot start DNS: no event handle");
+    }
+    (void)uv_timer_init(loop, &dns->timer); /* cannot fail */
+    (void)uv_timer_init(loop, &dns->save_timer);
+    dns->async.data = dns->timer.data = dns->save_timer.data = dns;
+    dns->handles = 3;
+    uv_unref((uv_handle_t *)&dns->async);
+    uv_unref((uv_handle_t *)&dns->timer);
+    uv_unref((uv_handle_t *)&dns->save_timer);
+    return 0;
+}
+
+int client_dns_start(struct host *host, struct upstream *upstream, struct client_dns **out,
+                     struct errmsg *err)
+{
+    if (host->config->dns_port < 0) {
+        return 0;
+    }
+    struct client_dns *dns = calloc(1, sizeof(*dns));
+
+    if (dns == NULL) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    dns->upstream = upstream;
+    dns->acl = &host->config->acl;
+    if (dns_open_handles(dns, host->loop, err) != 0) {
+        free(dns);
+        return -1;
+    }
+    (void)pthread_mutex_init(&dns->lock, NULL); /* cannot fail */
+    *out = dns;
+    if (dns_open(dns, host->config->data_dir, err) != 0) {
+        return -1;
+    }
+    dns->source = (struct dns_mirror){.context = dns,
+                                      .find = mirror_find,
+                                      .want = dns_want,
+                                      .wait_ms = host->config->rpc_hold_timeout_ms};
+    const struct host_dns_source source = {.store = dns->store,
+                                           .mirror = &dns->source,
+                                           .tick_ms = TICK_MS,
+                                           .context = dns,
+                                           .tick = dns_tick,
+                                           .confirm = dns_confirm};
+
+    if (host_dns_start(host, &source, &dns->dns, err) != 0) {
+        return -1;
+    }
+    dns_turn(dns);
+    return 0;
+}
+
+void client_dns_reload(struct client_dns *dns, const struct config *config)
+{
+    if (dns != NULL) {
+        host_dns_reload(dns->dns, config);
+    }
+}
+
+void client_dns_refresh(struct client_dns *dns)
+{
+    if (dns != NULL) {
+        mirror_refresh(dns->mirror, dns_now_ms());
+        dns_turn(dns);
+    }
+}
+
+/* The last to go is what a worker may still read from. */
+static void dns_release(struct client_dns *dns)
+{
+    if (dns->handles > 0 || dns->writer != NULL) {
+        return;
+    }
+    store_close(dns->store);
+    snapshot_dir_close(dns->snapshots);
+    (void)pthread_mutex_destroy(&dns->lock);
+    buffer_deinit(&dns->wants);
+    free(dns);
+}
+
+static void dns_on_closed(uv_handle_t *handle)
+{
+    struct client_dns *dns = handle->data;
+
+    assert(dns->handles > 0);
+    dns->handles--;
+    dns_release(dns);
+}
+
+void client_dns_stop(struct client_dns *dns)
+{
+    struct snapshot_meta meta;
+
+    if (dns == NULL) {
+        return;
+    }
+    host_dns_stop(dns->dns); /* Its threads read the store. */
+    dns->dns = NULL;
+    if (dns->snapshots != NULL && dns->writer == NULL && dns->mirror != NULL &&
+        dns->saved != mirror_version(dns->mirror)) {
+        /* If it fails, the next start has an older one. */
+        (void)snapshot_write(dns->snapshots, dns->store, &no_servers, NULL, &meta, NULL);
+    }
+    mirror_free(dns->mirror);
+    dns->stopped = true;
+    uv_close((uv_handle_t *)&dns->timer, dns_on_closed);
+    uv_close((uv_handle_t *)&dns->save_timer, dns_on_closed);
+    uv_close((uv_handle_t *)&dns->async, dns_on_closed);
+}

@@ -1,0 +1,321 @@
+#include "server/role/server.h"
+
+#include <stddef.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "raft/raft.h"
+#include "server/base/wall.h"
+#include "server/net/port.h"
+
+enum { SERVER_LAMENT_FIRST_MS = 5000, SERVER_LAMENT_MS = 30 * 1000 };
+
+static void server_on_member(void *owner)
+{
+    struct server *server = owner;
+
+    reconcile_soon(&server->reconcile);
+    replica_members_changed(server->replica);
+    server->rivals.counted = false;
+}
+
+static void server_on_leader_changed(void *host)
+{
+    struct server *server = host;
+    const bool leads = replica_is_leader(server->replica);
+
+    reconcile_soon(&server->reconcile);
+    if (leads && !server->leads) {
+        v1_tell_leader(&server->host.v1);
+    }
+    server->leads = leads;
+    server_acl_turn(&server->acl);
+}
+
+static void server_watch_nodes(struct server *server)
+{
+    /* Without memory the parts' timers look in a while. */
+    (void)watch_add_prefix(server->watches, &server->nodes_watch, STORE_TOPIC_NODE, SLICE_EMPTY);
+}
+
+/* A node has changed, or the whole state was replaced by a backup: who is there, and what they run,
+ * is compared at once. */
+static void server_on_nodes_changed(struct watch *watch)
+{
+    struct server *server = (struct server *)((char *)watch - offsetof(struct server, nodes_watch));
+
+    reconcile_soon(&server->reconcile);
+    agent_catalog_changed(server->host.agent);
+    server_watch_nodes(server);
+}
+
+static struct replica_limits server_replica_limits(const struct config *config)
+{
+    return (struct replica_limits){.snapshot_threshold = config->reloadable.raft_snapshot_threshold,
+                                   .snapshot_interval_ms =
+                                       config->reloadable.raft_snapshot_interval_ms,
+                                   .trailing_logs = config->reloadable.raft_trailing_logs};
+}
+
+static struct reconcile_limits server_reconcile_limits(const struct config *config)
+{
+    return (struct reconcile_limits){.session_check_grace_ms =
+                                         config->reloadable.session_check_grace_ms,
+                                     .leave_ends_sessions = config->reloadable.leave_ends_sessions};
+}
+
+static int server_open_replica(struct server *server, struct errmsg *err)
+{
+    const struct config *config = server->host.config;
+    const struct replica_options options = {
+        .loop = server->host.loop,
+        .self = host_identity(&server->host),
+        .bind_addr = config->bind_addr,
+        .data_dir = config->data_dir,
+        .journal = !config->disable_journal,
+        .bootstrap_expect = config->bootstrap || config->dev ? 1 : config->bootstrap_expect,
+        .raft_multiplier = config->raft_multiplier,
+        .rpc_hold_timeout_ms = config->rpc_hold_timeout_ms,
+        .disk_stall_timeout_ms = config->disk_stall_timeout_ms,
+        .state_bytes_max = config->state_bytes_max,
+        .autopilot = config->autopilot,
+        .limits = server_replica_limits(config),
+        .trust = &server->host.trust,
+        .watches = server->watches,
+        .metrics = server->host.metrics,
+        .on_leader_changed = server_on_leader_changed,
+        .on_accused = server_on_leader_changed,
+        .host = server,
+    };
+    const int rc = replica_open(&options, &server->replica, err);
+
+    if (rc == 0) {
+        server->store = replica_store(server->replica);
+    }
+    return rc;
+}
+
+/* --- what the host asks for --- */
+
+static int server_start_http(struct server *server, struct errmsg *err)
+{
+    struct http_options options = {
+        .store = server->store, .replica = server->replica, .watches = server->watches};
+
+    server->host.v1.coordinates = v1_coordinates_new(server->host.loop, server->replica);
+    if (server->host.v1.coordinates == NULL) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    const int rc = host_start_http(&server->host, &options, err);
+
+    if (rc == 0) {
+        port_limit(replica_port(server->replica),
+                   server->host.config->reloadable.rpc_conns_per_client_max);
+        http_server_serve_agents(server->host.http, replica_port(server->replica));
+        server_rpc_start(server);
+    }
+    return rc;
+}
+
+static int server_start(void *owner, struct errmsg *err)
+{
+    struct server *server = owner;
+    struct host *host = &server->host;
+
+    if (watch_table_new(&server->watches) != 0) {
+        return errmsg_set(err, -1, "out of memory");
+    }
+    if (host_start_events(host, err) != 0 || server_open_replica(server, err) != 0 ||
+        host_start_membership(host, replica_cluster_id(server->replica), err) != 0 ||
+        replica_start(server->replica, host->membership, err) != 0) {
+        return -1;
+    }
+    reconcile_start(&server->reconcile,
+                    &(struct reconcile_options){.loop = host->loop,
+                                                .replica = server->replica,
+                                                .membership = host->membership,
+                                                .store = server->store,
+                                                .metrics = host->metrics,
+                                                .datacenter = host->config->datacenter,
+                                                .limits = server_reconcile_limits(host->config)});
+    server->agent = (struct server_agent){host->loop, host->config, server->replica};
+    const struct agent_catalog catalog = server_agent_catalog(&server->agent);
+
+    if (host_start_agent(host, &catalog, err) != 0 || server_start_http(server, err) != 0) {
+        return -1;
+    }
+    server->nodes_watch.on_wake = server_on_nodes_changed;
+    server_watch_nodes(server);
+    if (server_dns_start(host, server->replica, &server->dns, err) != 0) {
+        return -1;
+    }
+    server_acl_start(&server->acl, host, server->replica, server->watches,
+                     host_dns_server(server->dns.dns));
+    return 0;
+}
+
+/* In the order that lets each part still talk to those that it needs: the agent to the replica, the
+ * replica's last refusals to the requests of the HTTP server. */
+static void server_stop(void *owner)
+{
+    struct server *server = owner;
+    struct host *host = &server->host;
+
+    host_stop_monitor(host);
+    if (server->watches != NULL) {
+        watch_remove(server->watches, &server->nodes_watch);
+    }
+    server_acl_stop(&server->acl);
+    host_stop_agent(host);
+    reconcile_stop(&server->reconcile);
+    server_dns_stop(&server->dns);
+    if (server->replica != NULL) {
+        replica_stop(server->replica);
+    }
+    host_stop_membership(host);
+    host_stop_http(host);
+    v1_coordinates_free(host->v1.coordinates);
+    if (server->replica != NULL) {
+        replica_free(server->replica);
+        server->replica = NULL;
+        server->store = NULL;
+    }
+    if (server->watches != NULL) {
+        watch_table_free(server->watches);
+        server->watches = NULL;
+    }
+}
+
+/* Another server leads now, or nobody can. */
+static void server_on_handed_over(void *context)
+{
+    struct server *server = context;
+
+    host_drain(&server->host);
+}
+
+/* This server has no place in the cluster any more; if it still leads, nobody else could. */
+static void server_on_left(void *context)
+{
+    struct server *server = context;
+
+    replica_hand_over(server->replica, server_on_handed_over, server);
+}
+
+static void server_end(void *owner)
+{
+    struct server *server = owner;
+
+    if (server->host.leaving) {
+        replica_leave(server->replica, server_on_left, server);
+    } else {
+        replica_hand_over(server->replica, server_on_handed_over, server);
+    }
+}
+
+static void server_reload(void *owner, const struct config *config)
+{
+    struct server *server = owner;
+    const struct replica_limits limits = server_replica_limits(config);
+
+    host_dns_reload(server->dns.dns, config);
+    replica_set_limits(server->replica, &limits);
+    port_limit(replica_port(server->replica), config->reloadable.rpc_conns_per_client_max);
+    const struct reconcile_limits reconcile_limits = server_reconcile_limits(config);
+    reconcile_set_limits(&server->reconcile, &reconcile_limits);
+}
+
+static void server_on_credentials(void *owner, bool redial)
+{
+    struct server *server = owner;
+
+    (void)redial; /* The other servers end what they no longer accept. */
+    server_acl_refresh(&server->acl);
+}
+
+static void server_read_metrics(void *owner)
+{
+    const struct server *server = owner;
+
+    replica_metrics(server->replica);
+}
+
+static void server_lament(const struct server *server)
+{
+    struct replica_peer peers[RAFT_SERVERS_MAX];
+    const size_t count = replica_peers(server->replica, peers, RAFT_SERVERS_MAX);
+    struct buffer missing = {0};
+    char since[WALL_TEXT_BYTES];
+    size_t voters = 0, here = 0;
+
+    for (const struct replica_peer *peer = peers; peer < peers + count; peer++) {
+        voters += peer->voter;
+        here += peer->voter && peer->connected;
+        if (peer->voter && !peer->connected) {
+            buffer_printf(&missing, "%s%s (%s)", missing.size > 0 ? ", " : "", peer->name,
+                          peer->address);
+        }
+    }
+    log_write(LOG_ERROR, "agent.server",
+              "No cluster leader, %s: since=%s voters=%zu missing=\"%.*s\" see=%s",
+              voters == 0         ? "this server is in no cluster yet"
+              : here > voters / 2 ? "no election is won"
+                                  : "the majority is lost",
+              wall_format(wall_now_ms() - server->leaderless_ms, since), voters, (int)missing.size,
+              buffer_slice(&missing).data,
+              voters == 0 ? "docs/how-to/deploy.md#joining"
+                          : "docs/how-to/servers.md#a-majority-is-lost-for-good");
+    buffer_deinit(&missing);
+}
+
+static void server_tick(void *owner, uint64_t elapsed_ms)
+{
+    struct server *server = owner;
+    struct replica_freshness freshness;
+
+    server_acl_turn(&server->acl);
+    replica_freshness(server->replica, &freshness);
+    if (freshness.known_leader) {
+        server->was_led = true;
+        server->leaderless_ms = server->lament_ms = 0;
+        return;
+    }
+    metrics_count(server->host.metrics, METRIC_RAFT_TIME_WITHOUT_LEADER, elapsed_ms);
+    server->leaderless_ms += elapsed_ms;
+    if (server->leaderless_ms >= server->lament_ms + SERVER_LAMENT_FIRST_MS) {
+        server->lament_ms = server->leaderless_ms + SERVER_LAMENT_MS;
+        server_lament(server);
+    }
+}
+
+static void server_tell_coordinate(void *owner)
+{
+    struct server *server = owner;
+
+    v1_tell_coordinate(&server->host.v1);
+}
+
+int server_run(struct config *config)
+{
+    static const struct host_role role = {.name = "server",
+                                          .start = server_start,
+                                          .stop = server_stop,
+                                          .end = server_end,
+                                          .on_member = server_on_member,
+                                          .reload = server_reload,
+                                          .on_credentials = server_on_credentials,
+                                          .read_metrics = server_read_metrics,
+                                          .tick = server_tick,
+                                          .tell_coordinate = server_tell_coordinate};
+    struct server *server = calloc(1, sizeof(*server));
+
+    if (server == NULL) {
+        (void)fprintf(stderr, "==> out of memory\n");
+        config_free(config);
+        return 1;
+    }
+    const int status = host_run(&server->host, &role, server, config);
+
+    free(server);
+    return status;
+}

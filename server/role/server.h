@@ -1,0 +1,48 @@
+#ifndef SERVER_ROLE_SERVER_H
+#define SERVER_ROLE_SERVER_H
+
+/* The composition of a server: its parts, and their life cycle. */
+
+#include <stdbool.h>
+
+#include "kv/store.h"
+#include "kv/watch.h"
+#include "server/base/version.h"
+#include "server/daemon/daemon.h"
+#include "server/reconcile/reconcile.h"
+#include "server/replica/replica.h"
+#include "server/role/server_acl.h"
+#include "server/role/server_agent.h"
+#include "server/role/server_dns.h"
+#include "server/rpc/rpc.h"
+
+struct server {
+    struct host host;
+    struct store *store; /* the replica's */
+    struct watch_table *watches;
+    struct replica *replica;
+    struct reconcile reconcile;
+    struct watch nodes_watch; /* of the catalog's nodes */
+    struct server_dns dns;
+    struct server_acl acl;
+    struct server_agent agent;
+    uint64_t leaderless_ms; /* for how long it has known no leader */
+    uint64_t lament_ms;     /* at which of that the log says so next */
+    bool leads;             /* it did when leadership last changed */
+    struct rpc rpc;
+    bool was_led; /* since the start */
+    struct {
+        bool counted; /* since the members have changed */
+        bool any;
+        uint64_t gone_ms; /* when the last one left; UINT64_MAX: one has not */
+    } rivals;             /* Consul's own servers among the members */
+};
+
+/* Serves Consul's agents from now on, through the HTTP server. */
+void server_rpc_start(struct server *server);
+
+/* Runs a server until SIGTERM or SIGINT; takes `config`; returns the exit status (Consul's: 0 when
+ * it was told to leave, leave_on_terminate, else 1). */
+int server_run(struct config *config);
+
+#endif

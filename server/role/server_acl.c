@@ -1,0 +1,175 @@
+#include "server/role/server_acl.h"
+
+#include <assert.h>
+#include <stdlib.h>
+
+#include "server/base/random.h"
+#include "server/base/wall.h"
+
+enum {
+    ACL_REAP_MS = 60 * 1000,
+    ACL_REAP_MAX = 512, /* expired tokens that the leader removes in a minute */
+};
+
+struct rights *server_acl_resolve(const struct config *config, struct store_txn *txn,
+                                  struct slice secret, struct caller *out)
+{
+    struct rights *rights = NULL;
+
+    if (config->acl.enabled) { /* A token that cannot be read is unknown. */
+        (void)acl_resolve(txn, secret, config->datacenter, config->acl.allow, wall_now_ms(),
+                          &rights);
+    }
+    *out = (struct caller){.rights = rights, .unrestricted = !config->acl.enabled};
+    return rights;
+}
+
+void server_acl_refresh(struct server_acl *acl)
+{
+    struct acl_record builtin;
+    struct store_txn txn;
+    struct caller caller;
+
+    acl->dns_due_ms = 1; /* After a failure the next turn tries again. */
+    if (acl->host == NULL || store_read_begin(replica_store(acl->replica), &txn) != STORE_OK) {
+        return;
+    }
+    const struct config *config = acl->host->config;
+    struct rights *rights =
+        server_acl_resolve(config, &txn, acl_secret_for(&config->acl, ACL_USE_DNS), &caller);
+
+    /* A backup of a cluster without ACLs may have been restored. */
+    acl->initialized =
+        acl->initialized &&
+        acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_MANAGEMENT_ID), &builtin) == STORE_OK;
+    store_read_end(&txn);
+    acl->watched = acl->watched ||
+                   watch_add_prefix(acl->watches, &acl->watch, STORE_TOPIC_ACL, SLICE_EMPTY) == 0;
+    if ((acl->dns == NULL ||
+         dns_server_set_rights(acl->dns, rights == NULL ? SLICE_EMPTY : rights->bytes) == 0) &&
+        acl->watched) {
+        acl->dns_due_ms = rights == NULL ? 0 : rights->expires_ms;
+    }
+    free(rights);
+}
+
+static void acl_on_change(struct watch *watch)
+{
+    struct server_acl *acl = (struct server_acl *)(void *)watch;
+
+    static_assert(offsetof(struct server_acl, watch) == 0, "the cast above");
+    acl->watched = false;
+    server_acl_refresh(acl);
+    agent_catalog_changed(acl->host->agent); /* What was blocked may pass now. */
+}
+
+/* --- the leader --- */
+
+/* Without memory the encoding is cut short: the replica refuses it. */
+static void acl_propose(struct server_acl *acl, enum acl_verb verb, const struct acl_record *record,
+                        replica_propose_done done)
+{
+    struct buffer command = {0};
+
+    command_encode_acl(&command, verb, record);
+    replica_propose(acl->replica, buffer_slice(&command), done, acl);
+    buffer_deinit(&command);
+}
+
+static void acl_on_initialized(void *context, enum replica_error error,
+                               const struct command_result *result)
+{
+    struct server_acl *acl = context;
+
+    (void)result;
+    acl->initializing = false;
+    acl->initialized = error == REPLICA_OK;
+    if (acl->initialized) { /* Not before: a failure is tried again and again. */
+        log_write(LOG_INFO, "agent.server", "initializing acls");
+    }
+    if (acl->initialized && acl->host != NULL &&
+        acl->host->config->acl.tokens[ACL_USE_MANAGEMENT][0] != '\0') {
+        log_write(LOG_INFO, "agent.server", "Bootstrapped ACL master token from configuration");
+    }
+}
+
+static void acl_initialize(struct server_acl *acl)
+{
+    const struct uuid accessor = random_uuid();
+    char id[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&accessor, id);
+    const struct acl_record token = {
+        .kind = ACL_TOKEN,
+        .id = slice_from_text(id),
+        .name = slice_from_text(acl->host->config->acl.tokens[ACL_USE_MANAGEMENT]),
+        .description = SLICE_LITERAL("Master Token"),
+        .created_ms = wall_now_ms()};
+
+    acl->initializing = true;
+    acl_propose(acl, ACL_INITIALIZE, &token, acl_on_initialized);
+}
+
+/* What is still there is found again. */
+static void acl_on_reaped(void *context, enum replica_error error,
+                          const struct command_result *result)
+{
+    (void)context;
+    (void)error;
+    (void)result;
+}
+
+static void acl_reap(void *context, const struct acl_record *token)
+{
+    struct server_acl *acl = context;
+
+    if (acl_is_expired(token->expires_ms, wall_now_ms()) && acl->reaped++ < ACL_REAP_MAX) {
+        acl_propose(acl, ACL_DELETE, &(struct acl_record){.kind = ACL_TOKEN, .id = token->id},
+                    acl_on_reaped);
+    }
+}
+
+void server_acl_turn(struct server_acl *acl)
+{
+    struct store_txn txn;
+
+    if (acl->host == NULL) {
+        return;
+    }
+    if (acl_is_expired(acl->dns_due_ms, wall_now_ms())) {
+        server_acl_refresh(acl);
+    }
+    if (!replica_is_leader(acl->replica)) {
+        acl->initialized = false;
+    } else if (!acl->initialized && !acl->initializing) {
+        acl_initialize(acl);
+    } else if (uv_now(acl->host->loop) >= acl->reap_due_ms &&
+               store_read_begin(replica_store(acl->replica), &txn) == STORE_OK) {
+        acl->reap_due_ms = uv_now(acl->host->loop) + ACL_REAP_MS;
+        acl->reaped = 0;
+        (void)acl_visit(&txn, ACL_TOKEN, acl_reap, acl); /* The next round tries again. */
+        store_read_end(&txn);
+    }
+}
+
+void server_acl_start(struct server_acl *acl, struct host *host, struct replica *replica,
+                      struct watch_table *watches, struct dns_server *dns)
+{
+    if (host->config->acl.enabled) {
+        *acl = (struct server_acl){.watch.on_wake = acl_on_change,
+                                   .host = host,
+                                   .replica = replica,
+                                   .watches = watches,
+                                   .dns = dns};
+        server_acl_refresh(acl);
+        server_acl_turn(acl);
+    }
+}
+
+void server_acl_stop(struct server_acl *acl)
+{
+    if (acl->watched) {
+        watch_remove(acl->watches, &acl->watch);
+    }
+    acl->host = NULL;
+}

@@ -1,0 +1,210 @@
+#include "server/role/server_agent.h"
+
+#include <stdlib.h>
+
+#include "server/replica/replica.h"
+#include "server/role/server_acl.h"
+
+/* One question, while the replica makes sure that the store may answer it. */
+struct server_agent_fetch {
+    const struct server_agent *way;
+    char token[ACL_SECRET_BYTES_MAX + 1];
+    struct caller caller;
+    struct replica_read read;
+    struct agent_catalog_reader reader;
+    struct buffer node;
+};
+
+static int server_agent_tell_services(const struct server_agent_fetch *fetch, struct store_txn *txn)
+{
+    const struct agent_catalog_reader *reader = &fetch->reader;
+    struct catalog_scan scan;
+    struct catalog_service service;
+    int rc = catalog_services_begin(&scan, txn, buffer_slice(&fetch->node));
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = catalog_services_next(&scan, &service)) == STORE_OK) {
+        if (caller_sees(&fetch->caller, service.node, service.name)) {
+            reader->on_service(reader->context, &service);
+        }
+    }
+    catalog_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static int server_agent_tell_checks(const struct server_agent_fetch *fetch, struct store_txn *txn)
+{
+    const struct agent_catalog_reader *reader = &fetch->reader;
+    struct catalog_scan scan;
+    struct catalog_check check;
+    int rc = catalog_checks_begin(&scan, txn, buffer_slice(&fetch->node));
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    while ((rc = catalog_checks_next(&scan, &check)) == STORE_OK) {
+        if (caller_sees_check(&fetch->caller, &check)) {
+            reader->on_check(reader->context, &check);
+        }
+    }
+    catalog_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static int server_agent_tell(struct server_agent_fetch *fetch)
+{
+    const struct agent_catalog_reader *reader = &fetch->reader;
+    struct catalog_node node;
+    struct store_txn txn;
+    int rc = store_read_begin(replica_store(fetch->way->replica), &txn);
+
+    if (rc != STORE_OK) {
+        return rc;
+    }
+    struct rights *rights =
+        server_acl_resolve(fetch->way->config, &txn, slice_from_text(fetch->token), &fetch->caller);
+
+    rc = catalog_node_get(&txn, buffer_slice(&fetch->node), &node);
+    if (rc == STORE_OK && !caller_sees(&fetch->caller, node.name, SLICE_EMPTY)) {
+        rc = STORE_ENOTFOUND;
+    }
+    if (rc == STORE_OK) {
+        reader->on_node(reader->context, &node);
+        rc = server_agent_tell_services(fetch, &txn);
+    }
+    if (rc == STORE_OK) {
+        rc = server_agent_tell_checks(fetch, &txn);
+    }
+    free(rights);
+    store_read_end(&txn);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static void server_agent_end(struct server_agent_fetch *fetch, const char *failure)
+{
+    fetch->reader.on_done(fetch->reader.context, failure);
+    buffer_deinit(&fetch->node);
+    free(fetch);
+}
+
+static void server_agent_on_read(void *context, enum replica_error error,
+                                 const struct replica_freshness *freshness)
+{
+    struct server_agent_fetch *fetch = context;
+    const char *failure = error == REPLICA_OK ? NULL : replica_strerror(error);
+
+    (void)freshness;
+    if (failure == NULL && server_agent_tell(fetch) != STORE_OK) {
+        failure = "the local store cannot be read";
+    }
+    server_agent_end(fetch, failure);
+}
+
+static void server_agent_fetch(void *host, struct slice node, bool stale,
+                               const struct agent_catalog_reader *reader)
+{
+    const struct server_agent *way = host;
+    struct server_agent_fetch *fetch = calloc(1, sizeof(*fetch));
+
+    if (fetch == NULL) {
+        reader->on_done(reader->context, "out of memory");
+        return;
+    }
+    fetch->way = way;
+    (void)slice_copy_text(reader->token, fetch->token, sizeof(fetch->token)); /* It fits. */
+    fetch->reader = *reader;
+    buffer_append_slice(&fetch->node, node);
+    if (fetch->node.failed) {
+        server_agent_end(fetch, "out of memory");
+        return;
+    }
+    replica_read(way->replica, &fetch->read, stale ? REPLICA_STALE : REPLICA_DEFAULT,
+                 server_agent_on_read, fetch);
+}
+
+/* A refusal on its way: closing a handle calls back in a later turn of the loop. */
+struct server_agent_denial {
+    uv_idle_t handle;
+    struct command_result result;
+    agent_catalog_done done;
+    void *context;
+};
+
+static void server_agent_on_denied(uv_handle_t *handle)
+{
+    struct server_agent_denial *denial = handle->data;
+
+    denial->done(denial->context, 0, &denial->result);
+    free(denial);
+}
+
+static void server_agent_send(const struct server_agent *way, struct slice token,
+                              struct slice command, agent_catalog_done done, void *context)
+{
+    struct command_result result = {.status = COMMAND_DENIED};
+    struct store_txn txn;
+    struct caller caller;
+    int rc = store_read_begin(replica_store(way->replica), &txn);
+
+    if (rc == STORE_OK) {
+        struct rights *rights = server_acl_resolve(way->config, &txn, token, &caller);
+
+        rc = command_vet(&txn, &caller, command, &result.error);
+        free(rights);
+        store_read_end(&txn);
+    }
+    struct server_agent_denial *denial =
+        rc == CALLER_EDENIED || rc == CALLER_EMISSING ? malloc(sizeof(*denial)) : NULL;
+
+    if (denial == NULL) { /* An empty command fails, and the agent tries again. */
+        const struct journal_entry evidence = {.text[JOURNAL_AGENT] =
+                                                   slice_from_text(way->config->node_name)};
+
+        replica_attest(way->replica, rc == 0 ? command : SLICE_EMPTY, &evidence, done, context);
+        return;
+    }
+    *denial = (struct server_agent_denial){.result = result, .done = done, .context = context};
+    (void)uv_idle_init(way->loop, &denial->handle); /* Never fails. */
+    denial->handle.data = denial;
+    uv_close((uv_handle_t *)&denial->handle, server_agent_on_denied);
+}
+
+/* Without memory the encoding is cut short: the replica refuses it. */
+static void server_agent_register(void *host, struct slice token,
+                                  const struct catalog_registration *registration,
+                                  agent_catalog_done done, void *context)
+{
+    struct buffer command = {0};
+
+    command_encode_register(&command, registration);
+    server_agent_send(host, token, buffer_slice(&command), done, context);
+    buffer_deinit(&command);
+}
+
+static void server_agent_deregister(void *host, struct slice token, struct slice node,
+                                    struct slice service_id, struct slice check_id,
+                                    agent_catalog_done done, void *context)
+{
+    struct buffer command = {0};
+
+    command_encode_deregister(&command, node, service_id, check_id);
+    server_agent_send(host, token, buffer_slice(&command), done, context);
+    buffer_deinit(&command);
+}
+
+static const char *server_agent_strerror(void *host, int error)
+{
+    (void)host;
+    return replica_strerror((enum replica_error)error);
+}
+
+struct agent_catalog server_agent_catalog(struct server_agent *way)
+{
+    return (struct agent_catalog){.host = way,
+                                  .fetch = server_agent_fetch,
+                                  .send_register = server_agent_register,
+                                  .send_deregister = server_agent_deregister,
+                                  .strerror = server_agent_strerror};
+}

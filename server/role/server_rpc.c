@@ -1,0 +1,131 @@
+/* Consul's own agents at the server port, and when they are served.
+ *
+ * Such an agent asks any server that gossip shows it. Were ours to answer beside Consul's, there
+ * would be two stores, and two holders of each lock. So ours keep still as long as they know of one
+ * of Consul's, even a dead one: until its state is here, and `force-leave -prune` has made all
+ * forget it (docs/how-to/migration.md). */
+
+#include "server/base/duration.h"
+#include "server/net/port.h"
+#include "server/role/server.h"
+#include "server/state/restore.h"
+
+enum {
+    RPC_HANDOVER_MS =
+        30 * 1000, /* after Consul's last server has left, a copy of its state is good for DNS */
+    RPC_LEADERLESS_MS = 3000, /* longer than an election: another server may know a leader */
+};
+
+static void rpc_count_rivals(struct server *server)
+{
+    const struct membership *membership = server->host.membership;
+    const struct member *rival = NULL;
+
+    server->rivals.gone_ms = 0;
+    for (size_t i = 0; i < membership_count(membership); i++) {
+        const struct member *member = membership_at(membership, i);
+        const uint64_t gone_ms = member->status == MEMBER_LEFT || member->status == MEMBER_LEAVING
+                                     ? member->changed_ms
+                                     : UINT64_MAX;
+
+        if (member->server_port == 0 &&
+            slice_equal(member_tag(member, "role"), SLICE_LITERAL("consul")) &&
+            gone_ms >= server->rivals.gone_ms) {
+            rival = member;
+            server->rivals.gone_ms = gone_ms;
+        }
+    }
+    if (rival != NULL && !server->rivals.any) {
+        log_write(LOG_WARN, "agent.server",
+                  "a server of Consul's is a member, so Consul's agents are not served here: "
+                  "name=%s see=docs/how-to/migration.md",
+                  rival->name);
+    } else if (rival == NULL && server->rivals.any) {
+        log_write(LOG_INFO, "agent.server", "Consul's servers are gone: serving its agents");
+    }
+    server->rivals.any = rival != NULL;
+    server->rivals.counted = true;
+}
+
+static bool rpc_has_fresh_copy(const struct server *server)
+{
+    const uint64_t now_ms = uv_now(server->host.loop);
+    struct store_txn txn;
+    uint64_t offset = 0;
+
+    if (server->rivals.gone_ms <= now_ms &&
+        duration_since_ms(server->rivals.gone_ms, now_ms) < RPC_HANDOVER_MS &&
+        store_read_begin(server->store, &txn) == STORE_OK) {
+        (void)restore_index_offset(&txn, &offset); /* It stays 0 then. */
+        store_read_end(&txn);
+    }
+    return offset > 0;
+}
+
+static enum rpc_service rpc_service(void *host)
+{
+    struct server *server = host;
+    struct replica_freshness freshness;
+
+    if (server->host.stopping) {
+        return RPC_SERVES_NO_MORE;
+    }
+    if (!server->rivals.counted) {
+        rpc_count_rivals(server);
+    }
+    if (server->rivals.any) {
+        return rpc_has_fresh_copy(server) ? RPC_SERVES_STALE : RPC_SERVES_NONE;
+    }
+    replica_freshness(server->replica, &freshness);
+    if (freshness.known_leader) {
+        return RPC_SERVES_ALL;
+    }
+    /* As in Consul, a server that has never heard of a leader does not show its state, which may be
+     * empty. */
+    return !server->was_led                             ? RPC_SERVES_STATUS
+           : server->leaderless_ms >= RPC_LEADERLESS_MS ? RPC_SERVES_STALE
+                                                        : RPC_SERVES_ALL;
+}
+
+static void rpc_freshness(void *host, struct replica_freshness *out)
+{
+    const struct server *server = host;
+
+    replica_freshness(server->replica, out);
+}
+
+static void rpc_take(struct server *server, struct stream *stream,
+                     const struct http_dialect *dialect)
+{
+    if (server->host.http != NULL) {
+        http_server_take(server->host.http, stream, dialect, &server->rpc);
+    }
+}
+
+static void rpc_take_calls(void *host, struct stream *stream)
+{
+    rpc_take(host, stream, &rpc_calls);
+}
+
+static void rpc_take_yamux(void *host, struct stream *stream)
+{
+    rpc_take(host, stream, &rpc_yamux);
+}
+
+static void rpc_take_snapshot(void *host, struct stream *stream)
+{
+    rpc_take(host, stream, &rpc_snapshots);
+}
+
+void server_rpc_start(struct server *server)
+{
+    struct port *port = replica_port(server->replica);
+
+    server->rpc = (struct rpc){.datacenter = server->host.config->datacenter,
+                               .host = server,
+                               .service = rpc_service,
+                               .freshness = rpc_freshness};
+    port_serve(port, PORT_BYTE_CALLS, rpc_take_calls, server);
+    port_serve(port, PORT_BYTE_YAMUX, rpc_take_yamux, server);
+    port_serve(port, PORT_BYTE_SNAPSHOT, rpc_take_snapshot, server);
+}

@@ -112,9 +112,9 @@ proconsul_module(state SOURCES server/state/*.c LINK session base kv m PkgConfig
 proconsul_module(dns SOURCES dns/*.c LINK state kv PkgConfig::CARES Threads::Threads)
 proconsul_module(base SOURCES server/base/*.c LINK kv PkgConfig::LIBUV PkgConfig::JANSSON PkgConfig::MSGPACK m)
 # Pure as well: the gossip protocol without its sockets.
-proconsul_module(gossip SOURCES server/gossip/gossip*.c server/gossip/keyring.c LINK base PkgConfig::OPENSSL PkgConfig::ZLIB)
+proconsul_module(gossip SOURCES server/gossip/core/*.c LINK base PkgConfig::OPENSSL PkgConfig::ZLIB)
 proconsul_module(config SOURCES server/config/*.c LINK state base)
-proconsul_module(server SOURCES server/role/*.c server/daemon/*.c server/reconcile/*.c server/mirror/*.c server/agent/*.c server/cli/*.c server/explain/*.c server/gossip/[emprs]*.c server/http/*.c
+proconsul_module(server SOURCES server/role/*.c server/daemon/*.c server/reconcile/*.c server/mirror/*.c server/agent/*.c server/cli/*.c server/explain/*.c server/gossip/*.c server/filter/*.c server/regex/*.c server/check/*.c server/forward/*.c server/http/*.c
                                 server/json/*.c server/net/*.c server/replica/*.c server/rpc/*.c server/snapshot/*.c server/v1/*.c
                  LINK config dns state session raft gossip base llhttp PkgConfig::CARES PkgConfig::OPENSSL PkgConfig::ZLIB)
 

@@ -36,7 +36,7 @@ ALLOWED = {
     "server/process": {"base"},
     "server/host": {"process", "v1", "agent", "http", "replica", "config", "gossip", "state", "net", "dns",
                     "base"},
-    "server/cli": {"agent", "config", "net", "snapshot", "raft", "base", "server/json/regex.h", "server/role/server.h",
+    "server/cli": {"agent", "config", "net", "snapshot", "raft", "base", "server/regex/regex.h", "server/role/server.h",
                    "server/role/client.h", "server/v1/consul_state.h"},
     "server/main": {"cli", "base"},
     "server/client": {"host", "mirror", "snapshot", "raft", "dns", "v1", "agent", "http", "config", "gossip", "state", "net", "base"},

@@ -14,8 +14,8 @@
 #include "server/agent/agent.h"
 #include "server/agent/agent_definition.h"
 #include "server/agent/agent_store.h"
-#include "server/agent/probe.h"
-#include "server/agent/script.h"
+#include "server/check/probe.h"
+#include "server/check/script.h"
 #include "server/state/catalog.h"
 
 enum {

@@ -9,7 +9,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-#include "server/net/answer.h"
+#include "server/net/http_response.h"
 #include "server/net/stream.h"
 
 enum {

@@ -6,7 +6,7 @@
 
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
-#include "server/json/regex.h"
+#include "server/regex/regex.h"
 
 /* --- members --- */
 

@@ -9,8 +9,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "server/agent/probe.h"
 #include "server/base/json.h"
+#include "server/check/probe.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_child.h"
 #include "server/cli/cli_client.h"

@@ -13,7 +13,7 @@
 #include "kv/slice.h"
 #include "kv/uuid.h"
 #include "server/base/metrics.h"
-#include "server/gossip/gossip.h"
+#include "server/gossip/core/gossip.h"
 #include "server/net/link.h"
 
 struct membership;

@@ -8,7 +8,7 @@
 #include <uv.h>
 
 #include "kv/errmsg.h"
-#include "server/gossip/gossip.h"
+#include "server/gossip/core/gossip.h"
 
 enum {
     POOL_EXCHANGES_MAX = 512,                   /* connections at one time */

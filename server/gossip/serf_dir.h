@@ -10,7 +10,7 @@
 
 #include "kv/buffer.h"
 #include "kv/errmsg.h"
-#include "server/gossip/keyring.h"
+#include "server/gossip/core/keyring.h"
 
 enum {
     SERF_DIR_MEMBERS_BYTES_MAX = 16 * 1024 * 1024, /* Consul compacts its file at 128 KiB */

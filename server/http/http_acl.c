@@ -9,8 +9,8 @@
 #include <string.h>
 
 #include "server/base/wall.h"
+#include "server/forward/upstream.h"
 #include "server/http/http_internal.h"
-#include "server/net/upstream.h"
 
 enum {
     TOKEN_WAYS = 4,          /* places in http->tokens that one secret may have */

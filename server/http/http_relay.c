@@ -9,8 +9,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/forward/upstream.h"
 #include "server/http/http_internal.h"
-#include "server/net/upstream.h"
 
 struct http_relay {
     struct http_conn *conn;

@@ -6,7 +6,7 @@
 
 #include "server/base/duration.h"
 #include "server/daemon/daemon.h"
-#include "server/net/upstream.h"
+#include "server/forward/upstream.h"
 #include "server/role/client_catalog.h"
 #include "server/role/client_dns.h"
 

@@ -2,13 +2,13 @@
 #define SERVER_ROLE_CLIENT_CATALOG_H
 
 /* A client agent's way into the cluster's catalog: it asks its servers, whose endpoints for that
- * are in server/v1/internal.c. */
+ * are in server/v1/client_api.c. */
 
 #include <sys/queue.h>
 #include <uv.h>
 
 #include "server/agent/agent.h"
-#include "server/net/upstream.h"
+#include "server/forward/upstream.h"
 
 /* A write under way. */
 struct client_write {

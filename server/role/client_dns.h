@@ -8,7 +8,7 @@
 #include "kv/errmsg.h"
 #include "server/daemon/daemon.h"
 #include "server/daemon/daemon_dns.h"
-#include "server/net/upstream.h"
+#include "server/forward/upstream.h"
 
 struct client_dns;
 

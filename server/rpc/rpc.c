@@ -9,7 +9,7 @@
 
 #include "server/base/pack.h"
 #include "server/json/record_pack.h"
-#include "server/net/answer.h"
+#include "server/net/http_response.h"
 #include "server/rpc/rpc_internal.h"
 
 /* A rejected call is replaced by this harmless request, so that its error reply takes the same path

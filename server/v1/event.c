@@ -11,7 +11,7 @@
 #include "server/gossip/events.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
-#include "server/json/regex.h"
+#include "server/regex/regex.h"
 #include "server/v1/v1.h"
 
 static const struct slice event_new_leader = SLICE_LITERAL("consul:new-leader");

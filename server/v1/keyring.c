@@ -7,7 +7,7 @@
 
 #include "server/base/json_decode.h"
 #include "server/config/config.h"
-#include "server/gossip/gossip_message.h"
+#include "server/gossip/core/gossip_message.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
 #include "server/v1/v1.h"

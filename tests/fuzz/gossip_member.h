@@ -5,7 +5,7 @@
 
 #include <assert.h>
 
-#include "server/gossip/gossip.h"
+#include "server/gossip/core/gossip.h"
 
 static void fuzz_send(void *context, const struct gossip_address *to, struct slice packet)
 {

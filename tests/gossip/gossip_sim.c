@@ -19,7 +19,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/gossip/gossip_internal.h"
+#include "server/gossip/core/gossip_internal.h"
 
 #define SECOND_US ((uint64_t)SECOND)
 #define NOT_YET UINT64_MAX

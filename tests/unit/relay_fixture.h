@@ -4,8 +4,8 @@
 /* A client agent in front of two servers, all on one loop; the servers share their store, as if
  * each had applied the same log. Included after <cmocka.h>. */
 
+#include "server/forward/upstream.h"
 #include "server/net/port.h"
-#include "server/net/upstream.h"
 #include "tests/unit/http_client.h"
 
 enum { RELAY_SERVERS = 2, RELAY_HOLD_MS = 700 };

@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-#include "server/gossip/gossip_internal.h"
+#include "server/gossip/core/gossip_internal.h"
 
 #define START_US ((uint64_t)1000 * SECOND)
 

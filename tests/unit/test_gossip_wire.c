@@ -11,7 +11,7 @@
 
 #include <cmocka.h>
 
-#include "server/gossip/gossip_internal.h"
+#include "server/gossip/core/gossip_internal.h"
 
 enum { VECTORS = 101, INFLATED_MAX = 1024 * 1024 };
 

@@ -8,8 +8,8 @@
 #include <cmocka.h>
 #include <string.h>
 
-#include "server/json/filter.h"
-#include "server/json/regex.h"
+#include "server/filter/filter.h"
+#include "server/regex/regex.h"
 
 static const char node_json[] =
     "{\"ID\":\"\",\"Node\":\"fn\",\"Address\":\"10.0.0.1\",\"Datacenter\":\"dc1\","

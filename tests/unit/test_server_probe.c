@@ -13,7 +13,7 @@
 
 #include <signal.h>
 
-#include "server/agent/probe.h"
+#include "server/check/probe.h"
 
 enum { TIMEOUT_MS = 60000 }; /* where there is an answer */
 

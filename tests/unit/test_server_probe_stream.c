@@ -12,7 +12,7 @@
 
 #include <signal.h>
 
-#include "server/agent/probe.h"
+#include "server/check/probe.h"
 #include "tests/unit/tls_fixture.h"
 
 /* One connection, answered once, and then broken. */

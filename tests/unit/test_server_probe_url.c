@@ -7,7 +7,7 @@
 
 #include <cmocka.h>
 
-#include "server/agent/probe_url.h"
+#include "server/check/probe_url.h"
 
 static void assert_slice(struct slice got, const char *expected)
 {

@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "server/net/upstream.c" /* for its clock */
+#include "server/forward/upstream.c" /* for its clock */
 #include "tests/unit/relay_fixture.h"
 
 #define HEAD_END " HTTP/1.1\r\nHost: x\r\n"

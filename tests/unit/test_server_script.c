@@ -14,7 +14,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "server/agent/script.h"
+#include "server/check/script.h"
 
 struct outcome {
     unsigned reports, ends;

@@ -1,0 +1,305 @@
+#include "server/check/probe_stream.h"
+
+#include <assert.h>
+#include <netinet/in.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/errmsg.h"
+
+#define PROBE_STREAM_MAGIC 0x50535452u
+
+enum { PROBE_READ_BYTES = 16 * 1024 };
+
+struct probe_stream {
+    uint32_t magic;
+    uv_loop_t *loop;
+    uv_getaddrinfo_t lookup;
+    struct stream tcp;
+    bool looking_up; /* libuv has the request */
+    bool closed;     /* by the owner; libuv has still to call back */
+
+    struct probe_stream_target target;
+    struct buffer request;
+    const struct probe_stream_events *events;
+    void *context;
+
+    struct sockaddr_storage addresses[PROBE_ADDRESSES_MAX];
+    size_t address_count;
+    size_t address_next;
+    struct errmsg first_error; /* of the first address, in Go's words; "": none yet */
+    char read_buffer[PROBE_READ_BYTES];
+};
+
+/* --- life --- */
+
+static void probe_stream_free_when_idle(struct probe_stream *stream)
+{
+    if (!stream->closed || stream->looking_up || stream->tcp.open || stream->tcp.closing) {
+        return;
+    }
+    buffer_deinit(&stream->request);
+    stream->magic = 0;
+    free(stream);
+}
+
+static void probe_stream_try_address(struct probe_stream *stream);
+
+static struct probe_stream *probe_stream_of(void *data)
+{
+    struct probe_stream *stream = data;
+
+    assert(stream->magic == PROBE_STREAM_MAGIC);
+    return stream;
+}
+
+static void probe_stream_on_closed(struct stream *tcp)
+{
+    struct probe_stream *stream = probe_stream_of(tcp->host);
+
+    if (stream->closed) {
+        probe_stream_free_when_idle(stream);
+    } else {
+        probe_stream_try_address(stream);
+    }
+}
+
+void probe_stream_close(struct probe_stream *stream)
+{
+    if (stream == NULL) {
+        return;
+    }
+    assert(stream->magic == PROBE_STREAM_MAGIC);
+    assert(!stream->closed);
+    stream->closed = true;
+    if (stream->looking_up) {
+        (void)uv_cancel((uv_req_t *)&stream->lookup); /* Too late: the callback comes anyway. */
+    }
+    stream_close(&stream->tcp);
+    probe_stream_free_when_idle(stream);
+}
+
+/* The stream may be gone afterwards. */
+static void probe_stream_end(struct probe_stream *stream, const char *problem)
+{
+    assert(!stream->closed);
+    stream->events->on_end(stream->context, problem);
+}
+
+/* Go's words for errors of the system: these begin with a small letter. */
+static const char *probe_stream_errno_text(int uv_code)
+{
+    switch (uv_code) {
+    case UV_ECONNREFUSED:
+        return "connection refused";
+    case UV_ETIMEDOUT:
+        return "connection timed out";
+    case UV_ENETUNREACH:
+        return "network is unreachable";
+    case UV_EHOSTUNREACH:
+        return "no route to host";
+    case UV_ECONNRESET:
+        return "connection reset by peer";
+    default:
+        return uv_strerror(uv_code);
+    }
+}
+
+/* --- sending and receiving --- */
+
+static uv_buf_t probe_stream_on_alloc(struct stream *tcp)
+{
+    struct probe_stream *stream = probe_stream_of(tcp->host);
+
+    return uv_buf_init(stream->read_buffer, sizeof(stream->read_buffer));
+}
+
+static void probe_stream_on_read(struct stream *tcp, ssize_t count)
+{
+    struct probe_stream *stream = probe_stream_of(tcp->host);
+
+    if (count > 0) {
+        stream->events->on_receive(stream->context, slice_from(stream->read_buffer, (size_t)count));
+    } else if (count == UV_EOF) {
+        probe_stream_end(stream, "EOF");
+    } else if (count == UV_EPROTO) {
+        probe_stream_end(stream, stream_strerror(tcp, UV_EPROTO));
+    } else if (count < 0) {
+        struct errmsg err;
+
+        (void)errmsg_set(&err, 0, "read: %s", probe_stream_errno_text((int)count));
+        probe_stream_end(stream, err.text);
+    }
+}
+
+/* Sends the request over the connection, which is secure now if it has to be. */
+static void probe_stream_ask(struct probe_stream *stream)
+{
+    int rc = stream_read_start(&stream->tcp);
+
+    if (rc == 0) {
+        rc = stream_send(&stream->tcp, &stream->request);
+    }
+    if (rc != 0) {
+        probe_stream_end(stream, stream_strerror(&stream->tcp, rc));
+    }
+}
+
+static void probe_stream_on_secure(struct stream *tcp, int status)
+{
+    if (status == 0) {
+        probe_stream_ask(probe_stream_of(tcp->host));
+    } else {
+        probe_stream_on_read(tcp, status);
+    }
+}
+
+static void probe_stream_connected(struct probe_stream *stream)
+{
+    const struct probe_stream_target *target = &stream->target;
+
+    if (stream->request.size == 0) {
+        stream->events->on_connect(stream->context);
+        return;
+    }
+    if (target->tls == NULL) {
+        probe_stream_ask(stream);
+        return;
+    }
+    struct tls *tls = tls_client_new(
+        target->tls, target->tls_server_name[0] != '\0' ? target->tls_server_name : target->host,
+        target->tls_skip_verify);
+    const int rc = tls == NULL ? UV_ENOMEM : stream_secure(&stream->tcp, tls);
+
+    if (rc != 0) {
+        probe_stream_end(stream, stream_strerror(&stream->tcp, rc));
+    }
+}
+
+/* --- connecting --- */
+
+/* "dial tcp 127.0.0.1:80: connect: ..." or "dial tcp [::1]:80: connect: ...". */
+static void probe_stream_explain(const struct sockaddr_storage *address, int uv_code,
+                                 struct errmsg *err)
+{
+    const char *text = probe_stream_errno_text(uv_code);
+    char name[INET6_ADDRSTRLEN + 1] = "";
+
+    if (address->ss_family == AF_INET6) {
+        struct sockaddr_in6 in6;
+        memcpy(&in6, address, sizeof(in6));
+        (void)uv_ip6_name(&in6, name, sizeof(name));
+        (void)errmsg_set(err, uv_code, "dial tcp [%s]:%u: connect: %s", name,
+                         (unsigned)ntohs(in6.sin6_port), text);
+    } else {
+        struct sockaddr_in in;
+        memcpy(&in, address, sizeof(in));
+        (void)uv_ip4_name(&in, name, sizeof(name));
+        (void)errmsg_set(err, uv_code, "dial tcp %s:%u: connect: %s", name,
+                         (unsigned)ntohs(in.sin_port), text);
+    }
+}
+
+/* An address did not answer: tries the next one. After the last one, reports the error of the
+ * first. */
+static void probe_stream_address_failed(struct probe_stream *stream, int uv_code)
+{
+    if (stream->first_error.text[0] == '\0') {
+        probe_stream_explain(&stream->addresses[stream->address_next - 1], uv_code,
+                             &stream->first_error);
+    }
+    if (stream->address_next < stream->address_count) {
+        stream_close(&stream->tcp); /* probe_stream_on_closed tries the next one. */
+    } else {
+        probe_stream_end(stream, stream->first_error.text);
+    }
+}
+
+static void probe_stream_on_connect(struct stream *tcp, int status)
+{
+    struct probe_stream *stream = probe_stream_of(tcp->host);
+
+    if (status != 0) {
+        probe_stream_address_failed(stream, status);
+    } else {
+        probe_stream_connected(stream);
+    }
+}
+
+static void probe_stream_try_address(struct probe_stream *stream)
+{
+    static const struct stream_handlers handlers = {
+        .on_connect = probe_stream_on_connect,
+        .on_secure = probe_stream_on_secure,
+        .on_alloc = probe_stream_on_alloc,
+        .on_read = probe_stream_on_read,
+        .on_close = probe_stream_on_closed,
+    };
+
+    assert(stream->address_next < stream->address_count);
+    const struct sockaddr_storage *address = &stream->addresses[stream->address_next++];
+
+    const int rc = stream_connect(&stream->tcp, stream->loop, (const struct sockaddr *)address,
+                                  &handlers, stream);
+
+    if (rc != 0) {
+        probe_stream_address_failed(stream, rc);
+    }
+}
+
+static void probe_stream_on_lookup(uv_getaddrinfo_t *lookup, int status, struct addrinfo *list)
+{
+    struct probe_stream *stream = lookup->data;
+
+    assert(stream->magic == PROBE_STREAM_MAGIC);
+    stream->looking_up = false;
+    for (const struct addrinfo *it = list;
+         status == 0 && it != NULL && stream->address_count < PROBE_ADDRESSES_MAX;
+         it = it->ai_next) {
+        if (it->ai_addrlen <= sizeof(struct sockaddr_storage)) {
+            memcpy(&stream->addresses[stream->address_count++], it->ai_addr, it->ai_addrlen);
+        }
+    }
+    uv_freeaddrinfo(list);
+    if (stream->closed) {
+        probe_stream_free_when_idle(stream);
+    } else if (stream->address_count == 0) {
+        struct errmsg err;
+
+        (void)errmsg_set(&err, 0, "dial tcp: lookup %s: no such host", stream->target.host);
+        probe_stream_end(stream, err.text);
+    } else {
+        probe_stream_try_address(stream);
+    }
+}
+
+int probe_stream_open(uv_loop_t *loop, const struct probe_stream_target *target,
+                      struct buffer *request, const struct probe_stream_events *events,
+                      void *context, struct probe_stream **out)
+{
+    const struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM};
+    struct probe_stream *stream = calloc(1, sizeof(*stream));
+
+    if (stream == NULL) {
+        return UV_ENOMEM;
+    }
+    stream->magic = PROBE_STREAM_MAGIC;
+    stream->loop = loop;
+    stream->target = *target;
+    stream->events = events;
+    stream->context = context;
+    stream->lookup.data = stream;
+    /* Numeric addresses are looked up, too: getaddrinfo answers them without a query. */
+    const int rc = uv_getaddrinfo(loop, &stream->lookup, probe_stream_on_lookup,
+                                  stream->target.host, stream->target.port, &hints);
+    if (rc != 0) {
+        free(stream);
+        return rc;
+    }
+    stream->looking_up = true;
+    stream->request = *request;
+    *request = (struct buffer){0};
+    *out = stream;
+    return 0;
+}

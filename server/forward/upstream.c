@@ -1,0 +1,937 @@
+#include "server/forward/upstream.h"
+
+#include <assert.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/queue.h>
+
+#include "server/base/duration.h"
+#include "server/base/log.h"
+#include "server/base/random.h"
+#include "server/net/hello.h"
+#include "server/net/http_response.h"
+#include "server/net/port.h"
+#include "server/net/trunk.h"
+
+#define LOG_MODULE "agent.client.manager"
+#define NS_PER_MS 1000000
+
+enum {
+    UPSTREAM_RACE_MS = 300,     /* for a connection, before another server is tried as well */
+    UPSTREAM_RETRY_MS_MIN = 50, /* until a server that failed is tried again; doubles */
+    UPSTREAM_RETRY_MS_MAX = 1000,
+    UPSTREAM_LEFT_MS = 3000,            /* the same for one that has said that it stops, */
+    UPSTREAM_REFUSED_MS = 30000,        /* and for one that takes us for a stranger */
+    UPSTREAM_REBALANCE_MS = 120 * 1000, /* after that, and up to half as much more, the agents
+                                           spread anew over the servers */
+    UPSTREAM_TRIES_MAX = 8,             /* of one request that servers give up at once */
+    UPSTREAM_STEP_MS = 50,              /* between two looks at what waits, */
+    UPSTREAM_IDLE_MS = 1000,            /* and without a server while nothing does */
+    UPSTREAM_LINGER_MS = 1000, /* the same at connections that are only there for old requests */
+    UPSTREAM_READ_BYTES = 64 * 1024,
+    UPSTREAM_SEND_BYTES_MAX = 128 * 1024, /* unsent, of an open-ended request: then it waits */
+};
+
+struct server {
+    struct uuid id;
+    char name[256];
+    char address[64];
+    uint16_t port;
+    struct sockaddr_storage endpoint;
+    uint64_t retry_ms; /* is not tried before, by uv_now */
+    uint64_t pause_ms; /* after the next failure */
+};
+
+/* A connection to a server. */
+struct line {
+    LIST_ENTRY(line) entry;
+    struct upstream *upstream;
+    struct trunk *trunk;
+    struct uuid server;
+    bool up;
+    bool preferred; /* is to take the place of the present one */
+};
+
+enum exchange_state {
+    EXCHANGE_WAITING, /* for a server */
+    EXCHANGE_SENT,
+    EXCHANGE_ANSWERED, /* the answer has begun */
+};
+
+struct upstream_exchange {
+    TAILQ_ENTRY(upstream_exchange) entry; /* in upstream->waiting */
+    struct upstream *upstream;
+    const struct upstream_handlers *handlers;
+    void *host;
+    enum exchange_state state;
+    bool repeatable, waits, open_ended;
+    bool paused, crowded; /* by our owner; and by the server, which on_room ends */
+    bool writing;
+    bool closed; /* the owner is gone, or told */
+    struct uuid server;
+    unsigned tries;
+    uint64_t begin_ms;     /* of the request, and after a move of its new ?wait */
+    uint64_t try_ms;       /* of the last try */
+    uint64_t give_up_ms;   /* while it waits */
+    struct buffer request; /* to be sent again; empty once the answer has begun */
+    size_t request_at;     /* where its first line begins: behind the client's address */
+    struct buffer more;    /* of an open-ended one, to be sent next */
+    struct stream_write write;
+    struct stream stream; /* Last: it is always a channel. */
+};
+
+struct upstream {
+    struct upstream_options options;
+    struct trunks trunks;
+    struct buffer hello;
+    struct server servers[UPSTREAM_SERVERS_MAX];
+    size_t server_count;
+    LIST_HEAD(, line) lines;
+    struct line *line; /* the one for new requests; NULL: none is up */
+    TAILQ_HEAD(, upstream_exchange) waiting;
+    LIST_HEAD(, upstream_call) calls;
+    uv_timer_t timer;
+    uint64_t dialled_ms;
+    uint64_t rebalance_ms;
+    char problem[160]; /* of the last connection that could not be made */
+    bool freed;
+    bool trunks_closed, timer_closed;
+};
+
+/* One for all: what was read is handed over before the next read, on the same thread. */
+static char upstream_input[UPSTREAM_READ_BYTES];
+
+static void upstream_look(struct upstream *upstream, uint64_t after_ms);
+
+/* --- servers --- */
+
+static struct server *upstream_find(struct upstream *upstream, const struct uuid *id)
+{
+    for (size_t i = 0; i < upstream->server_count; i++) {
+        if (uuid_equal(&upstream->servers[i].id, id)) {
+            return &upstream->servers[i];
+        }
+    }
+    return NULL;
+}
+
+static const char *upstream_name(const struct upstream *upstream, const struct uuid *id)
+{
+    for (size_t i = 0; i < upstream->server_count; i++) {
+        if (uuid_equal(&upstream->servers[i].id, id)) {
+            return upstream->servers[i].name;
+        }
+    }
+    return NULL;
+}
+
+static uint32_t upstream_random(uint32_t below)
+{
+    uint32_t random;
+
+    random_bytes(&random, sizeof(random));
+    return random % below;
+}
+
+/* Any of those that may be tried now, but for the one that is in use. NULL: there is none. */
+static struct server *upstream_choose(struct upstream *upstream, uint64_t now_ms)
+{
+    struct server *chosen = NULL;
+    uint32_t count = 0;
+
+    for (size_t i = 0; i < upstream->server_count; i++) {
+        struct server *server = &upstream->servers[i];
+        const struct line *line;
+        bool dialled = false;
+
+        LIST_FOREACH(line, &upstream->lines, entry)
+        {
+            /* NOLINTNEXTLINE(clang-analyzer-unix.Malloc): line_free has unlinked what it freed. */
+            const bool current = !line->up || line == upstream->line;
+
+            dialled = dialled || (current && uuid_equal(&line->server, &server->id));
+        }
+        if (!dialled && server->retry_ms <= now_ms && upstream_random(++count) == 0) {
+            chosen = server;
+        }
+    }
+    return chosen;
+}
+
+static void server_failed(struct server *server, uint64_t now_ms)
+{
+    server->retry_ms = now_ms + server->pause_ms;
+    server->pause_ms =
+        server->pause_ms * 2 < UPSTREAM_RETRY_MS_MAX ? server->pause_ms * 2 : UPSTREAM_RETRY_MS_MAX;
+}
+
+/* --- connections --- */
+
+static void line_free(struct upstream *upstream, struct line *line)
+{
+    if (upstream->line == line) {
+        upstream->line = NULL;
+    }
+    LIST_REMOVE(line, entry);
+    assert(LIST_FIRST(&upstream->lines) != line);
+    free(line);
+}
+
+/* Its requests fail, and go elsewhere. */
+static void line_end(struct upstream *upstream, struct line *line)
+{
+    trunk_end(line->trunk);
+    line_free(upstream, line);
+}
+
+static void exchange_start(struct upstream_exchange *exchange);
+
+static void line_on_up(struct trunk *trunk)
+{
+    struct line *line = trunk_host(trunk);
+    struct upstream *upstream = line->upstream;
+    struct server *server = upstream_find(upstream, &line->server);
+    struct upstream_exchange *exchange;
+
+    assert(server != NULL); /* upstream_set_servers ends the lines of others. */
+    line->up = true;
+    server->pause_ms = UPSTREAM_RETRY_MS_MIN;
+    if (upstream->line != NULL && !line->preferred) {
+        line_end(upstream, line); /* Another one was faster. */
+        return;
+    }
+    log_write(LOG_INFO, LOG_MODULE, "using server: name=%s address=%s:%u", server->name,
+              server->address, server->port);
+    upstream->line = line;
+    upstream->rebalance_ms = uv_now(upstream->options.loop) + UPSTREAM_REBALANCE_MS +
+                             upstream_random(UPSTREAM_REBALANCE_MS / 2);
+    upstream_look(upstream, UPSTREAM_IDLE_MS);
+    while (upstream->line == line && (exchange = TAILQ_FIRST(&upstream->waiting)) != NULL) {
+        TAILQ_REMOVE(&upstream->waiting, exchange, entry);
+        exchange_start(exchange);
+    }
+}
+
+static void line_on_go_away(struct trunk *trunk, uint32_t reason)
+{
+    struct line *line = trunk_host(trunk);
+    struct upstream *upstream = line->upstream;
+    struct server *server = upstream_find(upstream, &line->server);
+    const uint64_t now_ms = uv_now(upstream->options.loop);
+
+    if (upstream->line == line) {
+        upstream->line = NULL; /* What it has to answer it still will. */
+    }
+    if (server != NULL && reason != MUX_STOPPING) {
+        log_write(LOG_ERROR, LOG_MODULE, "server refuses this agent: name=%s address=%s:%u %s",
+                  server->name, server->address, server->port,
+                  reason == MUX_OTHER_DATACENTER ? "it is of another datacenter"
+                                                 : "it does not understand our hello");
+    }
+    if (server != NULL) {
+        server->retry_ms =
+            now_ms + (reason == MUX_STOPPING ? UPSTREAM_LEFT_MS : UPSTREAM_REFUSED_MS);
+    }
+    if (reason != MUX_STOPPING) {
+        line_end(upstream, line);
+    }
+    upstream->dialled_ms = 0; /* Another one is tried at once. */
+    upstream_look(upstream, 0);
+}
+
+static void line_on_down(struct trunk *trunk, const char *reason)
+{
+    struct line *line = trunk_host(trunk);
+    struct upstream *upstream = line->upstream;
+    struct server *server = upstream_find(upstream, &line->server);
+
+    if (server != NULL) {
+        server_failed(server, uv_now(upstream->options.loop));
+        (void)snprintf(upstream->problem, sizeof(upstream->problem), "dial tcp %s:%u: connect: %s",
+                       server->address, server->port, reason);
+        log_write(line->up ? LOG_WARN : LOG_DEBUG, LOG_MODULE,
+                  "%s: name=%s address=%s:%u error=\"%s\"",
+                  line->up ? "lost the connection to a server" : "cannot reach a server",
+                  server->name, server->address, server->port, reason);
+    }
+    line_free(upstream, line);
+    upstream->dialled_ms = 0;
+    upstream_look(upstream, 0);
+}
+
+static const struct trunk_handlers line_handlers = {
+    .on_up = line_on_up,
+    .on_go_away = line_on_go_away,
+    .on_down = line_on_down,
+};
+
+static void upstream_dial(struct upstream *upstream, const struct server *server, bool preferred)
+{
+    struct line *line = calloc(1, sizeof(*line));
+
+    upstream->dialled_ms = uv_now(upstream->options.loop);
+    if (line == NULL) {
+        return; /* The next step tries again. */
+    }
+    line->upstream = upstream;
+    line->server = server->id;
+    line->preferred = preferred;
+    line->trunk = trunk_connect(&upstream->trunks, (const struct sockaddr *)&server->endpoint,
+                                buffer_slice(&upstream->hello), &line_handlers, line);
+    if (line->trunk == NULL) {
+        free(line);
+        return;
+    }
+    LIST_INSERT_HEAD(&upstream->lines, line, entry);
+}
+
+/* --- exchanges --- */
+
+/* What Consul says in such a case. */
+static const char *upstream_problem(const struct upstream *upstream, char *out, size_t out_bytes)
+{
+    if (upstream->server_count == 0 || upstream->problem[0] == '\0') {
+        return "No known Consul servers";
+    }
+    (void)snprintf(out, out_bytes, "rpc error getting client: failed to get conn: %s",
+                   upstream->problem);
+    return out;
+}
+
+static void exchange_free(struct upstream_exchange *exchange)
+{
+    if (!exchange->stream.open && !exchange->stream.closing) {
+        buffer_deinit(&exchange->request);
+        buffer_deinit(&exchange->more);
+        free(exchange);
+    }
+}
+
+static void exchange_end(struct upstream_exchange *exchange, const char *problem)
+{
+    assert(!exchange->closed);
+    exchange->closed = true;
+    exchange->handlers->on_end(exchange->host, problem);
+    stream_close(&exchange->stream);
+    exchange_free(exchange);
+}
+
+/* Waits for a server. */
+static void exchange_wait(struct upstream_exchange *exchange)
+{
+    struct upstream *upstream = exchange->upstream;
+    const uint64_t hold_ms = upstream->options.hold_ms;
+
+    exchange->state = EXCHANGE_WAITING;
+    exchange->give_up_ms =
+        uv_now(upstream->options.loop) +
+        (exchange->waits && hold_ms < UPSTREAM_HOLD_MS_MIN ? UPSTREAM_HOLD_MS_MIN : hold_ms);
+    TAILQ_INSERT_TAIL(&upstream->waiting, exchange, entry);
+    upstream_look(upstream, 0);
+}
+
+/* Takes what has passed off a blocking query's ?wait, so that it ends when its client expects it.
+ */
+static void exchange_shorten_wait(struct upstream_exchange *exchange)
+{
+    struct buffer *request = &exchange->request;
+    const char *line = request->data + exchange->request_at;
+    const size_t left = request->size - exchange->request_at;
+    const char *line_end = memchr(line, '\n', left);
+    const char *at = memchr(line, '?', left);
+    const uint64_t now_ms = uv_now(exchange->upstream->options.loop);
+    const uint64_t passed_ms = duration_since_ms(exchange->begin_ms, now_ms);
+    struct buffer changed = {0};
+    struct errmsg err;
+    int64_t ns;
+
+    while (at != NULL && line_end != NULL && at + 6 < line_end && memcmp(at + 1, "wait=", 5) != 0) {
+        at = memchr(at + 1, '&', (size_t)(line_end - at - 1));
+    }
+    if (at == NULL || line_end == NULL || at + 6 >= line_end) {
+        return;
+    }
+    at += 6;
+    const size_t size = strcspn(at, "&; \r\n"); /* The line has an end. */
+
+    if (!duration_parse(slice_from(at, size), &ns, &err) || ns <= 0) {
+        return;
+    }
+    const uint64_t wait_ms = (uint64_t)ns / NS_PER_MS;
+
+    buffer_append(&changed, request->data, (size_t)(at - request->data));
+    buffer_printf(&changed, "%llums",
+                  (unsigned long long)(wait_ms > passed_ms ? wait_ms - passed_ms : 1));
+    buffer_append(&changed, at + size, request->size - (size_t)(at + size - request->data));
+    if (changed.failed) {
+        buffer_deinit(&changed);
+        return;
+    }
+    buffer_deinit(request);
+    *request = changed;
+    exchange->begin_ms = now_ms;
+}
+
+/* The server has not answered, and will not. */
+static void exchange_failed(struct upstream_exchange *exchange, int error)
+{
+    /* Nobody there has seen a request that was refused. */
+    const bool repeats = exchange->repeatable || error == UV_ECONNREFUSED;
+    const uint64_t now_ms = uv_now(exchange->upstream->options.loop);
+
+    exchange->tries =
+        duration_since_ms(exchange->try_ms, now_ms) > UPSTREAM_IDLE_MS ? 1 : exchange->tries + 1;
+    if (exchange->state == EXCHANGE_ANSWERED || !repeats || exchange->open_ended ||
+        exchange->tries > UPSTREAM_TRIES_MAX) {
+        exchange_end(exchange, "rpc error making call: EOF");
+        return;
+    }
+    stream_close(&exchange->stream); /* exchange_on_close goes on. */
+}
+
+static uv_buf_t exchange_on_alloc(struct stream *stream)
+{
+    (void)stream;
+    return uv_buf_init(upstream_input, sizeof(upstream_input));
+}
+
+/* A server that has found no leader for as long as it holds requests may be cut off from the
+ * others: the next request goes to another one. */
+static void exchange_judge(struct upstream_exchange *exchange, struct slice answer)
+{
+    static const struct slice text = SLICE_LITERAL("\r\n\r\nNo cluster leader");
+    struct upstream *upstream = exchange->upstream;
+    struct server *server = upstream_find(upstream, &exchange->server);
+
+    if (slice_starts_with(answer, SLICE_LITERAL("HTTP/1.1 500")) && server != NULL &&
+        upstream->server_count > 1 && upstream->line != NULL &&
+        uuid_equal(&upstream->line->server, &server->id) &&
+        memmem(answer.data, answer.size, text.data, text.size) != NULL) {
+        server->retry_ms = uv_now(upstream->options.loop) + UPSTREAM_LEFT_MS;
+        upstream->line = NULL;
+        upstream_look(upstream, 0);
+    }
+}
+
+static void exchange_on_read(struct stream *stream, ssize_t count)
+{
+    struct upstream_exchange *exchange = stream->host;
+
+    if (count > 0) {
+        if (exchange->state == EXCHANGE_SENT) {
+            exchange->state = EXCHANGE_ANSWERED;
+            exchange_judge(exchange, slice_from(upstream_input, (size_t)count));
+            if (!exchange->writing && !exchange->open_ended) {
+                buffer_deinit(&exchange->request);
+            }
+        }
+        exchange->handlers->on_answer(exchange->host, slice_from(upstream_input, (size_t)count));
+    } else if (count == UV_EOF && exchange->state == EXCHANGE_ANSWERED) {
+        exchange_end(exchange, NULL);
+    } else if (count < 0) {
+        exchange_failed(exchange, (int)count);
+    }
+}
+
+static void exchange_on_close(struct stream *stream)
+{
+    struct upstream_exchange *exchange = stream->host;
+
+    if (exchange->closed) {
+        exchange_free(exchange);
+        return;
+    }
+    if (exchange->waits) {
+        exchange_shorten_wait(exchange);
+    }
+    exchange_start(exchange);
+}
+
+static const struct stream_handlers exchange_stream_handlers = {
+    .on_alloc = exchange_on_alloc,
+    .on_read = exchange_on_read,
+    .on_close = exchange_on_close,
+};
+
+static void exchange_write(struct upstream_exchange *exchange)
+{
+    const uv_buf_t all = stream_part(buffer_slice(&exchange->request));
+
+    /* A failure shows in what is read. */
+    exchange->writing = stream_write(&exchange->stream, &exchange->write, &all, 1) == 0;
+}
+
+/* What has gathered of an open-ended request takes the place of what was sent. */
+static void exchange_write_more(struct upstream_exchange *exchange)
+{
+    const struct buffer sent = exchange->request;
+
+    if (exchange->more.size > 0 && !exchange->more.failed) {
+        exchange->request = exchange->more;
+        exchange->more = sent;
+        buffer_clear(&exchange->more);
+        exchange_write(exchange);
+    }
+}
+
+static void exchange_on_written(struct stream_write *write, int status)
+{
+    struct upstream_exchange *exchange = write->host;
+
+    exchange->writing = false;
+    if (exchange->closed || status != 0) {
+        return;
+    }
+    if (exchange->open_ended) {
+        exchange_write_more(exchange);
+    } else if (exchange->state == EXCHANGE_ANSWERED) {
+        buffer_deinit(&exchange->request);
+    }
+    if (exchange->crowded) {
+        exchange->crowded = false;
+        exchange->handlers->on_room(exchange->host);
+    }
+}
+
+/* Sends the request to the server in use, or lets it wait for one. */
+static void exchange_start(struct upstream_exchange *exchange)
+{
+    const struct line *line = exchange->upstream->line;
+
+    if (line == NULL ||
+        !trunk_open(line->trunk, &exchange->stream, &exchange_stream_handlers, exchange)) {
+        exchange->upstream->line = NULL; /* It is full: there will be another one. */
+        exchange_wait(exchange);
+        return;
+    }
+    exchange->state = EXCHANGE_SENT;
+    exchange->try_ms = uv_now(exchange->upstream->options.loop);
+    exchange->server = line->server;
+    if (!exchange->paused) {
+        (void)stream_read_start(&exchange->stream); /* Cannot fail for a channel. */
+    }
+    exchange_write(exchange);
+}
+
+struct upstream_exchange *upstream_open(struct upstream *upstream,
+                                        const struct upstream_terms *terms, struct buffer *request,
+                                        const struct upstream_handlers *handlers, void *host)
+{
+    struct upstream_exchange *exchange =
+        trunk_channel_owner(offsetof(struct upstream_exchange, stream));
+    struct buffer bytes = {0};
+
+    assert(!upstream->freed);
+    assert(terms->client_bytes == 4 || terms->client_bytes == 16);
+    buffer_put_u8(&bytes, (uint8_t)terms->client_bytes);
+    (void)buffer_reserve(&bytes, terms->client_bytes + request->size);
+    buffer_append(&bytes, terms->client, terms->client_bytes);
+    buffer_append_slice(&bytes, buffer_slice(request));
+    if (exchange == NULL || bytes.failed || request->failed) {
+        free(exchange);
+        buffer_deinit(&bytes);
+        buffer_deinit(request);
+        return NULL;
+    }
+    buffer_deinit(request);
+    exchange->upstream = upstream;
+    exchange->handlers = handlers;
+    exchange->host = host;
+    exchange->repeatable = terms->repeatable;
+    exchange->waits = terms->waits;
+    exchange->open_ended = terms->open_ended;
+    exchange->crowded = terms->open_ended; /* Until the beginning is sent. */
+    exchange->begin_ms = uv_now(upstream->options.loop);
+    exchange->request = bytes;
+    exchange->request_at = 1 + terms->client_bytes;
+    exchange->write = (struct stream_write){.on_written = exchange_on_written, .host = exchange};
+    exchange_start(exchange);
+    return exchange;
+}
+
+bool upstream_send(struct upstream_exchange *exchange, struct slice bytes)
+{
+    assert(exchange->open_ended);
+    buffer_append_slice(&exchange->more, bytes);
+    if (!exchange->writing && exchange->state != EXCHANGE_WAITING) {
+        exchange_write_more(exchange);
+    }
+    exchange->crowded = exchange->crowded || exchange->more.size > UPSTREAM_SEND_BYTES_MAX;
+    return !exchange->crowded;
+}
+
+void upstream_hurry(struct upstream_exchange *exchange)
+{
+    if (exchange->waits && exchange->state == EXCHANGE_SENT && !exchange->closed) {
+        exchange->begin_ms = 0; /* So that nothing of its time is left. */
+        stream_close(&exchange->stream);
+    }
+}
+
+void upstream_pause(struct upstream_exchange *exchange)
+{
+    exchange->paused = true;
+    stream_read_stop(&exchange->stream);
+}
+
+void upstream_resume(struct upstream_exchange *exchange)
+{
+    exchange->paused = false;
+    (void)stream_read_start(&exchange->stream); /* Cannot fail for a channel. */
+}
+
+const char *upstream_exchange_server(const struct upstream_exchange *exchange)
+{
+    return upstream_name(exchange->upstream, &exchange->server);
+}
+
+void upstream_close(struct upstream_exchange *exchange)
+{
+    if (exchange->closed) {
+        return;
+    }
+    exchange->closed = true;
+    if (exchange->state == EXCHANGE_WAITING) {
+        TAILQ_REMOVE(&exchange->upstream->waiting, exchange, entry);
+    }
+    stream_close(&exchange->stream);
+    exchange_free(exchange);
+}
+
+/* --- what time brings --- */
+
+static void upstream_on_timer(uv_timer_t *timer);
+
+/* Sees what there is to do after this time at the latest. */
+static void upstream_look(struct upstream *upstream, uint64_t after_ms)
+{
+    if (!upstream->freed && (!uv_is_active((uv_handle_t *)&upstream->timer) ||
+                             uv_timer_get_due_in(&upstream->timer) > after_ms)) {
+        (void)uv_timer_start(&upstream->timer, upstream_on_timer, after_ms, 0);
+    }
+}
+
+/* Fails what has waited for too long. */
+static void upstream_give_up(struct upstream *upstream, uint64_t now_ms)
+{
+    struct upstream_exchange *exchange = TAILQ_FIRST(&upstream->waiting);
+    char text[256];
+
+    /* NOLINTBEGIN(clang-analyzer-unix.Malloc): it does not see that TAILQ_REMOVE unlinks. */
+    while (exchange != NULL) {
+        if (exchange->give_up_ms > now_ms) {
+            exchange = TAILQ_NEXT(exchange, entry);
+            continue;
+        }
+        TAILQ_REMOVE(&upstream->waiting, exchange, entry);
+        exchange_end(exchange, upstream_problem(upstream, text, sizeof(text)));
+        exchange = TAILQ_FIRST(&upstream->waiting); /* Others may have gone with it. */
+    }
+    /* NOLINTEND(clang-analyzer-unix.Malloc) */
+}
+
+/* Ends connections that are only there for old requests, if there are none. True: others remain. */
+static bool upstream_end_old(struct upstream *upstream)
+{
+    struct line *next;
+    bool remain = false;
+
+    for (struct line *line = LIST_FIRST(&upstream->lines); line != NULL; line = next) {
+        next = LIST_NEXT(line, entry);
+        if (line->up && line != upstream->line && trunk_channel_count(line->trunk) == 0) {
+            line_end(upstream, line);
+        } else {
+            remain = remain || line != upstream->line;
+        }
+    }
+    return remain;
+}
+
+static void upstream_on_timer(uv_timer_t *timer)
+{
+    struct upstream *upstream = timer->data;
+    const uint64_t now_ms = uv_now(upstream->options.loop);
+
+    upstream_give_up(upstream, now_ms);
+    const bool others = upstream_end_old(upstream);
+    const bool rebalances = upstream->line != NULL && now_ms >= upstream->rebalance_ms;
+    struct server *server = NULL;
+
+    if (rebalances) {
+        upstream->rebalance_ms = now_ms + UPSTREAM_REBALANCE_MS;
+        /* The present one has the same chance as any other. */
+        server =
+            upstream->server_count < 2 || upstream_random((uint32_t)upstream->server_count) == 0
+                ? NULL
+                : upstream_choose(upstream, now_ms);
+    } else if (upstream->line == NULL &&
+               duration_since_ms(upstream->dialled_ms, now_ms) >= UPSTREAM_RACE_MS) {
+        server = upstream_choose(upstream, now_ms);
+    }
+    if (server != NULL) {
+        upstream_dial(upstream, server, rebalances);
+    }
+    if (!TAILQ_EMPTY(&upstream->waiting) || (upstream->line == NULL && server != NULL)) {
+        upstream_look(upstream, UPSTREAM_STEP_MS);
+    } else if (others || (upstream->line == NULL && upstream->server_count > 0)) {
+        upstream_look(upstream, UPSTREAM_IDLE_MS);
+    } else if (upstream->line != NULL) {
+        upstream_look(upstream, upstream->rebalance_ms - now_ms);
+    }
+}
+
+/* --- calls --- */
+
+struct upstream_call {
+    LIST_ENTRY(upstream_call) entry;
+    struct upstream *upstream;
+    struct upstream_exchange *exchange; /* NULL: it is over */
+    uv_timer_t timer;                   /* for the whole answer */
+    size_t answer_bytes_max;
+    struct buffer answer; /* as it came */
+    upstream_done done;
+    void *context;
+};
+
+static void call_on_closed(uv_handle_t *handle)
+{
+    struct upstream_call *call = handle->data;
+
+    buffer_deinit(&call->answer);
+    free(call);
+}
+
+void upstream_cancel(struct upstream_call *call)
+{
+    if (call->exchange != NULL) {
+        upstream_close(call->exchange);
+    }
+    LIST_REMOVE(call, entry);
+    uv_close((uv_handle_t *)&call->timer, call_on_closed);
+}
+
+static void call_end(struct upstream_call *call, const struct upstream_answer *answer)
+{
+    call->done(call->context, answer);
+    upstream_cancel(call);
+}
+
+static void call_fail(struct upstream_call *call, const char *problem)
+{
+    call_end(call, &(struct upstream_answer){.body = slice_from_text(problem)});
+}
+
+/* X-Consul-Index of the answer's head. */
+static uint64_t call_index(struct slice head)
+{
+    static const struct slice name = SLICE_LITERAL("\nX-Consul-Index: ");
+    const char *at = memmem(head.data, head.size, name.data, name.size);
+    uint64_t index = 0;
+
+    for (at = at == NULL ? "" : at + name.size; *at >= '0' && *at <= '9'; at++) {
+        index = index * 10 + (uint64_t)(*at - '0');
+    }
+    return index;
+}
+
+static void call_on_answer(void *host, struct slice bytes)
+{
+    struct upstream_call *call = host;
+
+    buffer_append_slice(&call->answer, bytes);
+    if (call->answer.failed || call->answer.size > call->answer_bytes_max) {
+        call_fail(call, call->answer.failed ? "out of memory" : "the server's answer is too long");
+    }
+}
+
+static void call_on_end(void *host, const char *problem)
+{
+    struct upstream_call *call = host;
+    struct answer parsed = {0};
+    const char *server = upstream_exchange_server(call->exchange);
+
+    call->exchange = NULL;
+    if (problem != NULL) {
+        call_fail(call, problem);
+        return;
+    }
+    const struct slice all = buffer_slice(&call->answer);
+    const char *body = memmem(all.data, all.size, "\r\n\r\n", 4);
+
+    answer_begin(&parsed, false, call->answer_bytes_max, UINT64_MAX);
+    if ((!answer_feed(&parsed, all, &problem) && !answer_end(&parsed)) || problem != NULL ||
+        !answer_has_status(&parsed) || body == NULL) {
+        call_fail(call, problem != NULL ? problem : "the server's answer is malformed");
+    } else {
+        call_end(call, &(struct upstream_answer){
+                           .status = answer_status(&parsed),
+                           .index = call_index(slice_from(all.data, (size_t)(body - all.data) + 2)),
+                           .body = answer_body(&parsed),
+                           .server = server});
+    }
+    answer_deinit(&parsed);
+}
+
+static const struct upstream_handlers call_handlers = {
+    .on_answer = call_on_answer,
+    .on_end = call_on_end,
+};
+
+static void call_on_timer(uv_timer_t *timer)
+{
+    call_fail(timer->data, "the server does not answer");
+}
+
+struct upstream_call *upstream_call(struct upstream *upstream,
+                                    const struct upstream_request *request, upstream_done done,
+                                    void *context)
+{
+    static const unsigned char localhost[4] = {127, 0, 0, 1};
+    const bool reads = strcmp(request->method, "GET") == 0;
+    const struct upstream_terms terms = {.client = localhost,
+                                         .client_bytes = sizeof(localhost),
+                                         .repeatable = reads || request->repeatable,
+                                         .waits = reads && request->answer_ms > 0};
+    struct upstream_call *call = calloc(1, sizeof(*call));
+    struct buffer bytes = {0};
+
+    if (call == NULL) {
+        return NULL;
+    }
+    buffer_printf(&bytes, "%s %.*s HTTP/1.1\r\nHost: consul\r\nContent-Length: %zu\r\n",
+                  request->method, (int)request->target.size, request->target.data,
+                  request->body.size);
+    if (request->token.size > 0) {
+        buffer_printf(&bytes, "X-Consul-Token: %.*s\r\n", (int)request->token.size,
+                      request->token.data);
+    }
+    buffer_append_text(&bytes, "\r\n");
+    buffer_append_slice(&bytes, request->body);
+    (void)uv_timer_init(upstream->options.loop, &call->timer); /* Never fails. */
+    call->timer.data = call;
+    call->upstream = upstream;
+    call->done = done;
+    call->context = context;
+    call->answer_bytes_max =
+        request->answer_bytes_max == 0 ? UPSTREAM_ANSWER_BYTES_MAX : request->answer_bytes_max;
+    LIST_INSERT_HEAD(&upstream->calls, call, entry);
+    call->exchange = upstream_open(upstream, &terms, &bytes, &call_handlers, call);
+    if (call->exchange == NULL) {
+        upstream_cancel(call);
+        return NULL;
+    }
+    (void)uv_timer_start(&call->timer, call_on_timer,
+                         request->answer_ms == 0 ? UPSTREAM_ANSWER_MS : request->answer_ms, 0);
+    return call;
+}
+
+/* --- life --- */
+
+int upstream_new(const struct upstream_options *options, struct upstream **out, struct errmsg *err)
+{
+    struct upstream *upstream = calloc(1, sizeof(*upstream));
+
+    if (upstream == NULL) {
+        return errmsg_set(err, UV_ENOMEM, "out of memory");
+    }
+    upstream->options = *options;
+    TAILQ_INIT(&upstream->waiting);
+    LIST_INIT(&upstream->lines);
+    buffer_put_u8(&upstream->hello, PORT_BYTE_AGENT);
+    hello_agent_put(&upstream->hello, options->datacenter, options->node_name);
+    trunks_init(&upstream->trunks, options->loop);
+    upstream->trunks.trust = options->trust;
+    (void)uv_timer_init(options->loop, &upstream->timer); /* Never fails. */
+    upstream->timer.data = upstream;
+    uv_unref((uv_handle_t *)&upstream->timer);
+    *out = upstream;
+    return 0;
+}
+
+static void upstream_maybe_free(struct upstream *upstream)
+{
+    if (upstream->trunks_closed && upstream->timer_closed) {
+        buffer_deinit(&upstream->hello);
+        free(upstream);
+    }
+}
+
+static void upstream_on_trunks_closed(struct trunks *trunks)
+{
+    struct upstream *upstream =
+        (struct upstream *)(void *)((char *)trunks - offsetof(struct upstream, trunks));
+
+    upstream->trunks_closed = true;
+    upstream_maybe_free(upstream);
+}
+
+static void upstream_on_timer_closed(uv_handle_t *handle)
+{
+    struct upstream *upstream = handle->data;
+
+    upstream->timer_closed = true;
+    upstream_maybe_free(upstream);
+}
+
+void upstream_free(struct upstream *upstream)
+{
+    if (upstream == NULL) {
+        return;
+    }
+    upstream->freed = true;
+    while (!LIST_EMPTY(&upstream->calls)) {
+        upstream_cancel(LIST_FIRST(&upstream->calls));
+    }
+    assert(TAILQ_EMPTY(&upstream->waiting)); /* Their owners have closed all others. */
+    while (!LIST_EMPTY(&upstream->lines)) {
+        line_end(upstream, LIST_FIRST(&upstream->lines));
+    }
+    trunks_close(&upstream->trunks, upstream_on_trunks_closed);
+    uv_close((uv_handle_t *)&upstream->timer, upstream_on_timer_closed);
+}
+
+void upstream_set_servers(struct upstream *upstream, const struct upstream_server *servers,
+                          size_t count)
+{
+    struct server old[UPSTREAM_SERVERS_MAX];
+    const size_t old_count = upstream->server_count;
+    struct line *next;
+
+    memcpy(old, upstream->servers, sizeof(old));
+    upstream->server_count = 0;
+    for (size_t i = 0; i < count && upstream->server_count < UPSTREAM_SERVERS_MAX; i++) {
+        struct server *server = &upstream->servers[upstream->server_count];
+
+        memset(server, 0, sizeof(*server));
+        server->id = servers[i].id;
+        server->port = servers[i].port;
+        server->pause_ms = UPSTREAM_RETRY_MS_MIN;
+        (void)snprintf(server->name, sizeof(server->name), "%s", servers[i].name);
+        (void)snprintf(server->address, sizeof(server->address), "%s", servers[i].address);
+        if (stream_address(servers[i].address, servers[i].port, &server->endpoint) == 0) {
+            upstream->server_count++;
+        }
+        for (size_t j = 0; j < old_count; j++) {
+            if (uuid_equal(&old[j].id, &server->id) && old[j].port == server->port &&
+                strcmp(old[j].address, server->address) == 0) {
+                server->retry_ms = old[j].retry_ms;
+                server->pause_ms = old[j].pause_ms;
+            }
+        }
+    }
+    for (struct line *line = LIST_FIRST(&upstream->lines); line != NULL; line = next) {
+        next = LIST_NEXT(line, entry);
+        const struct server *server = upstream_find(upstream, &line->server);
+
+        if (server == NULL) {
+            line_end(upstream, line);
+        }
+    }
+    upstream_look(upstream, 0);
+}
+
+const char *upstream_server_name(const struct upstream *upstream)
+{
+    return upstream->line == NULL ? NULL : upstream_name(upstream, &upstream->line->server);
+}

@@ -1,0 +1,218 @@
+#include "server/gossip/core/gossip_message.h"
+
+#include <assert.h>
+
+enum field_kind { FIELD_RAW, FIELD_ENCODED, FIELD_U32, FIELD_U64, FIELD_BOOL };
+
+struct field {
+    struct slice name;
+    enum field_kind kind;
+    size_t offset;
+};
+
+#define FIELD(text, kind, member)                                                                  \
+    {                                                                                              \
+        {text, sizeof(text) - 1}, FIELD_##kind, offsetof(struct message, member)                   \
+    }
+
+static const struct field fields[] = {
+    FIELD("Addr", RAW, addr),
+    FIELD("Algo", U32, algo),
+    FIELD("Buf", RAW, buf),
+    FIELD("CC", BOOL, cc),
+    FIELD("DelegateCur", U32, delegate[0]),
+    FIELD("DelegateMax", U32, delegate[1]),
+    FIELD("DelegateMin", U32, delegate[2]),
+    FIELD("DestAddr", ENCODED, dest_addr),
+    FIELD("DestName", RAW, dest_name),
+    FIELD("Error", RAW, error),
+    FIELD("EventLTime", U64, event_ltime),
+    FIELD("Events", ENCODED, events),
+    FIELD("Filters", ENCODED, filters),
+    FIELD("Flags", U32, flags),
+    FIELD("From", RAW, from),
+    FIELD("ID", U32, id),
+    FIELD("Incarnation", U32, incarnation),
+    FIELD("Join", BOOL, join),
+    FIELD("Key", RAW, key),
+    FIELD("Keys", ENCODED, keys),
+    FIELD("LTime", U64, ltime),
+    FIELD("LeftMembers", ENCODED, left_members),
+    FIELD("Message", RAW, text),
+    FIELD("Meta", RAW, meta),
+    FIELD("Nack", BOOL, nack),
+    FIELD("Name", RAW, name),
+    FIELD("Node", RAW, node),
+    FIELD("Nodes", U32, nodes),
+    FIELD("Payload", RAW, payload),
+    FIELD("Port", U32, port),
+    FIELD("PrimaryKey", RAW, primary_key),
+    FIELD("ProtocolCur", U32, protocol[0]),
+    FIELD("ProtocolMax", U32, protocol[1]),
+    FIELD("ProtocolMin", U32, protocol[2]),
+    FIELD("Prune", BOOL, prune),
+    FIELD("QueryLTime", U64, query_ltime),
+    FIELD("RelayFactor", U32, relay_factor),
+    FIELD("Result", BOOL, result),
+    FIELD("SeqNo", U32, seq_no),
+    FIELD("SourceAddr", RAW, source_addr),
+    FIELD("SourceNode", RAW, source_node),
+    FIELD("SourcePort", U32, source_port),
+    FIELD("State", U32, state),
+    FIELD("Status", U32, status),
+    FIELD("StatusLTimes", ENCODED, status_ltimes),
+    FIELD("Tags", ENCODED, tags),
+    FIELD("Target", RAW, target),
+    FIELD("Timeout", U64, timeout_ns),
+    FIELD("UserMsgLen", U32, user_bytes),
+    FIELD("UserStateLen", U32, user_state_bytes),
+    FIELD("Vsn", RAW, vsn),
+};
+
+/* What each type is written with, in the order of the bytes, as real agents do. */
+static const char *const type_fields[MESSAGE_TYPES] = {
+    [MESSAGE_PING] = "Node SeqNo SourceAddr SourceNode SourcePort",
+    [MESSAGE_INDIRECT_PING] = "Nack Node Port SeqNo SourceAddr SourceNode SourcePort Target",
+    [MESSAGE_ACK] = "Payload SeqNo",
+    [MESSAGE_SUSPECT] = "From Incarnation Node",
+    [MESSAGE_ALIVE] = "Addr Incarnation Meta Node Port Vsn",
+    [MESSAGE_DEAD] = "From Incarnation Node",
+    [MESSAGE_PUSH_PULL] = "Join Nodes UserStateLen",
+    [MESSAGE_COMPRESS] = "Algo Buf",
+    [MESSAGE_NACK] = "SeqNo",
+    [MESSAGE_ERROR] = "Error",
+    [MESSAGE_LEAVE] = "LTime Node Prune",
+    [MESSAGE_JOIN] = "LTime Node",
+    [MESSAGE_STATE] = "EventLTime Events LTime LeftMembers QueryLTime StatusLTimes",
+    [MESSAGE_EVENT] = "CC LTime Name Payload",
+    [MESSAGE_QUERY] =
+        "Addr Filters Flags ID LTime Name Payload Port RelayFactor SourceNode Timeout",
+    [MESSAGE_RESPONSE] = "Flags From ID LTime Payload",
+    [MESSAGE_MEMBER] =
+        ("Addr DelegateCur DelegateMax DelegateMin Name Port ProtocolCur ProtocolMax "
+         "ProtocolMin Status Tags"),
+    [MESSAGE_KEY_REQUEST] = "Key",
+    [MESSAGE_KEY_RESPONSE] = "Keys Message PrimaryKey Result",
+    [MESSAGE_RELAY] = "DestAddr DestName",
+    [MESSAGE_NODE] = "Addr Incarnation Meta Name Port State Vsn",
+    [MESSAGE_EVENTS] = "Events LTime",
+    [MESSAGE_EVENTS_ONE] = "Name Payload",
+};
+
+static const struct field *field_find(struct slice name)
+{
+    size_t low = 0;
+    size_t high = sizeof(fields) / sizeof(fields[0]);
+
+    while (low < high) {
+        const size_t middle = (low + high) / 2;
+        const int order = slice_compare(name, fields[middle].name);
+
+        if (order == 0) {
+            return &fields[middle];
+        }
+        if (order < 0) {
+            high = middle;
+        } else {
+            low = middle + 1;
+        }
+    }
+    return NULL;
+}
+
+static void field_write(msgpack_packer *packer, struct buffer *out, const struct field *field,
+                        const void *value)
+{
+    pack_raw(packer, field->name);
+    switch (field->kind) {
+    case FIELD_RAW:
+        pack_raw(packer, *(const struct slice *)value);
+        break;
+    case FIELD_ENCODED:
+        if (((const struct slice *)value)->data == NULL) {
+            msgpack_pack_nil(packer);
+        } else {
+            buffer_append_slice(out, *(const struct slice *)value);
+        }
+        break;
+    case FIELD_U32:
+        msgpack_pack_uint32(packer, *(const uint32_t *)value);
+        break;
+    case FIELD_U64:
+        msgpack_pack_uint64(packer, *(const uint64_t *)value);
+        break;
+    case FIELD_BOOL:
+        (void)(*(const bool *)value ? msgpack_pack_true(packer) : msgpack_pack_false(packer));
+        break;
+    }
+}
+
+void message_write(struct buffer *out, enum message_type type, const struct message *message)
+{
+    msgpack_packer packer = pack_into(out);
+    const char *names = type_fields[type];
+    size_t count = 1;
+
+    assert(names != NULL);
+    if (type < MESSAGE_NODE) {
+        buffer_append_char(out, (char)(type >= MESSAGE_SERF ? type - MESSAGE_SERF : type));
+    }
+    for (const char *at = names; *at != '\0'; at++) {
+        count += *at == ' ';
+    }
+    msgpack_pack_map(&packer, count);
+    for (size_t i = 0; i < count; i++) {
+        const size_t size = strcspn(names, " ");
+        const struct field *field = field_find(slice_from(names, size));
+
+        assert(field != NULL);
+        field_write(&packer, out, field, (const char *)message + field->offset);
+        names += size + 1;
+    }
+}
+
+static void field_read(struct reader *reader, const struct field *field, void *value)
+{
+    struct pack_value read;
+
+    if (field->kind == FIELD_ENCODED) {
+        *(struct slice *)value = pack_read_encoded(reader);
+        return;
+    }
+    if (field->kind == FIELD_RAW) {
+        *(struct slice *)value = pack_read_raw(reader);
+        return;
+    }
+    if (!pack_read(reader, &read) || read.kind == PACK_NIL) {
+        return;
+    }
+    if (read.kind != (field->kind == FIELD_BOOL ? PACK_BOOL : PACK_NUMBER) ||
+        (field->kind == FIELD_U32 && read.number > UINT32_MAX)) {
+        reader->failed = true;
+    } else if (field->kind == FIELD_BOOL) {
+        *(bool *)value = read.number != 0;
+    } else if (field->kind == FIELD_U32) {
+        *(uint32_t *)value = (uint32_t)read.number;
+    } else {
+        *(uint64_t *)value = read.number;
+    }
+}
+
+bool message_read(struct reader *reader, struct message *message)
+{
+    *message = (struct message){0};
+    const uint64_t count = pack_read_head(reader, PACK_MAP);
+
+    for (uint64_t i = 0; i < count && !reader->failed; i++) {
+        const struct field *field = field_find(pack_read_raw(reader));
+
+        if (field != NULL) {
+            field_read(reader, field, (char *)message + field->offset);
+        } else {
+            (void)pack_read_encoded(reader);
+        }
+    }
+    reader->failed |=
+        message->incarnation == UINT32_MAX; /* Nobody could refute it with one more. */
+    return !reader->failed;
+}

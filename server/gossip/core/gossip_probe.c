@@ -1,0 +1,286 @@
+/* Who answers? Each second one member is pinged. If it is silent, three others try in our place,
+ * and we over TCP; if nobody gets an answer, it is suspected (SWIM 3.1). */
+
+#include "server/gossip/core/gossip_internal.h"
+
+enum {
+    HELPERS = 3,
+};
+
+static struct gossip_address source_of(const struct message *ping,
+                                       const struct gossip_address *sender)
+{
+    struct gossip_address source;
+
+    return gossip_address_from(ping->source_addr, ping->source_port, &source) ? source : *sender;
+}
+
+/* With this member as the one to answer. */
+static struct message ping_of(const struct gossip *gossip, struct slice name, uint32_t number)
+{
+    const struct gossip_member *self = &gossip->self->shown;
+
+    return (struct message){
+        .node = name,
+        .seq_no = number,
+        .source_addr = gossip_address_ip(&self->address),
+        .source_port = self->address.port,
+        .source_node = self->name,
+    };
+}
+
+/* Of `about` only node and incarnation are used. */
+static void put_suspicion(struct gossip *gossip, const struct message *about)
+{
+    const struct message suspect = {
+        .node = about->node, .incarnation = about->incarnation, .from = gossip->self->shown.name};
+
+    gossip_put(gossip, MESSAGE_SUSPECT, &suspect);
+}
+
+/* Puts into a datagram for a member what is held against it, so that it denies it at once
+ * (Lifeguard 4.3): that it is dead, or about to leave. */
+static void put_doubts(struct gossip *gossip, const struct member *member)
+{
+    const struct message about = gossip_message_about(member);
+    const struct message leave = {.node = member->shown.name, .ltime = member->ltime};
+
+    if (member->state != STATE_ALIVE && !gossip_is_mistaken(gossip, member)) {
+        put_suspicion(gossip, &about);
+    }
+    if (member->shown.status == GOSSIP_LEAVING) {
+        gossip_put(gossip, MESSAGE_LEAVE, &leave);
+    }
+}
+
+void gossip_ask(struct gossip *gossip, const struct message *about, const struct gossip_address *to,
+                uint32_t number)
+{
+    const struct message ping = ping_of(gossip, about->node, number);
+
+    put_suspicion(gossip, about);
+    gossip_put(gossip, MESSAGE_PING, &ping);
+    gossip_send(gossip, to, false);
+}
+
+void gossip_ask_member(struct gossip *gossip, const struct member *member, uint32_t number)
+{
+    const struct message ping = ping_of(gossip, member->shown.name, number);
+
+    put_doubts(gossip, member);
+    gossip_put(gossip, MESSAGE_PING, &ping);
+    /* News is sent so and so often: none of that is for those who may be dead. */
+    gossip_send(gossip, &member->shown.address, member->state == STATE_ALIVE);
+}
+
+void gossip_ask_stream(struct gossip *gossip, const struct member *member, uint32_t number)
+{
+    const struct message ping = ping_of(gossip, member->shown.name, number);
+
+    gossip_call(gossip, &member->shown.address, MESSAGE_PING, &ping);
+}
+
+/* --- our own probes --- */
+
+/* The next one in the list; a new round has another order. NULL: there is nobody. */
+static struct member *probe_choose(struct gossip *gossip)
+{
+    for (size_t i = 0; i < gossip->member_count; i++) {
+        if (gossip->probe_next >= gossip->member_count) {
+            gossip->probe_next = 0;
+            gossip_member_shuffle(gossip);
+        }
+        struct member *member = gossip->members[gossip->probe_next++];
+        if (member != gossip->self && member->state <= STATE_SUSPECT) {
+            return member;
+        }
+    }
+    return NULL;
+}
+
+static void probe_begin(struct gossip *gossip)
+{
+    struct member *target = probe_choose(gossip);
+
+    gossip->probe = (struct probe){.target = target, .sent_us = gossip->now_us};
+    if (target == NULL) {
+        gossip_wake(gossip, TIMER_PROBE,
+                    gossip->now_us + gossip->timing.probe_interval_ms * (uint64_t)MS);
+        return;
+    }
+    gossip->probe.number = ++gossip->number;
+    gossip_ask_member(gossip, target, gossip->probe.number);
+    gossip_wake(gossip, TIMER_PROBE,
+                gossip->now_us + gossip->timing.probe_timeout_ms * (uint64_t)MS);
+}
+
+/* Asks others to try, and tries TCP: the network may only lose datagrams, or only ours. */
+static void probe_ask_others(struct gossip *gossip)
+{
+    struct probe *probe = &gossip->probe;
+    const struct gossip_address *address = &probe->target->shown.address;
+    struct message ping = ping_of(gossip, probe->target->shown.name, probe->number);
+    struct member *helpers[HELPERS];
+    const size_t count = gossip_member_pick(gossip, HELPERS, probe->target, helpers);
+
+    probe->helped = true;
+    probe->nacks_wanted = (uint32_t)count;
+    gossip_call(gossip, address, MESSAGE_PING, &ping);
+    ping.target = gossip_address_ip(address);
+    ping.port = address->port;
+    ping.nack = true;
+    for (size_t i = 0; i < count; i++) {
+        gossip_put(gossip, MESSAGE_INDIRECT_PING, &ping);
+        gossip_send(gossip, &helpers[i]->shown.address, true);
+    }
+    /* Who is unwell itself accuses more slowly. */
+    gossip_wake(gossip, TIMER_PROBE,
+                probe->sent_us +
+                    (gossip->health + 1) * (uint64_t)MS * gossip->timing.probe_interval_ms);
+}
+
+static void probe_fail(struct gossip *gossip)
+{
+    const struct probe *probe = &gossip->probe;
+    const struct message suspect = {.node = probe->target->shown.name,
+                                    .incarnation = probe->target->shown.incarnation,
+                                    .from = gossip->self->shown.name};
+
+    if (probe->reached) {
+        return;
+    }
+    if (gossip->heard_us < probe->sent_us) {
+        gossip_seek(gossip);
+    }
+    /* Helpers that say no are well, and so is the way to them. Missing ones speak against us. */
+    gossip_health_change(gossip,
+                         probe->nacks_wanted == 0 ? 1 : (int)(probe->nacks_wanted - probe->nacks));
+    gossip_hear_suspect(gossip, &suspect);
+}
+
+void gossip_probe_tick(struct gossip *gossip)
+{
+    if (gossip->probe.target != NULL && !gossip->probe.helped) {
+        probe_ask_others(gossip);
+        return;
+    }
+    if (gossip->probe.target != NULL) {
+        probe_fail(gossip);
+    }
+    probe_begin(gossip);
+}
+
+/* --- answers --- */
+
+static void probe_succeed(struct gossip *gossip, const struct message *ack)
+{
+    struct probe *probe = &gossip->probe;
+    struct gossip_coordinate other;
+
+    /* Only the target's own ack has a coordinate, and tells how far it is. */
+    if (gossip_coordinate_read(ack->payload, &other)) {
+        gossip_coordinate_learn(gossip, probe->target, &other, gossip->now_us - probe->sent_us);
+    }
+    probe->target = NULL;
+    gossip_health_change(gossip, -1);
+    gossip->due_us[TIMER_PROBE] = probe->sent_us + gossip->timing.probe_interval_ms * (uint64_t)MS;
+}
+
+void gossip_hear_ack(struct gossip *gossip, const struct message *ack)
+{
+    if (gossip->probe.target != NULL && ack->seq_no == gossip->probe.number) {
+        probe_succeed(gossip, ack);
+        return;
+    }
+    for (size_t i = 0; i < RELAYS_MAX; i++) {
+        struct relay *relay = &gossip->relays[i];
+
+        if (relay->number != 0 && relay->number == ack->seq_no) {
+            relay->number = 0;
+            gossip_put(gossip, MESSAGE_ACK, &(struct message){.seq_no = relay->asker_number});
+            gossip_send(gossip, &relay->asker, false);
+            return;
+        }
+    }
+    gossip_reach_ack(gossip, ack->seq_no);
+}
+
+void gossip_hear_nack(struct gossip *gossip, const struct message *nack)
+{
+    if (gossip->probe.target != NULL && nack->seq_no == gossip->probe.number &&
+        gossip->probe.nacks < gossip->probe.nacks_wanted) {
+        gossip->probe.nacks++;
+    }
+}
+
+/* --- pings of others --- */
+
+void gossip_hear_ping(struct gossip *gossip, const struct gossip_address *from,
+                      const struct message *ping)
+{
+    const struct gossip_address source = source_of(ping, from);
+    const struct member *asker = gossip_member_find(gossip, ping->source_node);
+    struct buffer coordinate = {0};
+
+    if (ping->node.size > 0 && !slice_equal(ping->node, gossip->self->shown.name)) {
+        return; /* Its address was another member's before. */
+    }
+    gossip_coordinate_write(&gossip->coordinate, &coordinate);
+    gossip_put(gossip, MESSAGE_ACK,
+               &(struct message){.seq_no = ping->seq_no, .payload = buffer_slice(&coordinate)});
+    buffer_deinit(&coordinate);
+    if (asker != NULL && asker->state != STATE_UNKNOWN) {
+        put_doubts(gossip, asker);
+    } else if (ping->source_node.size > 0) {
+        gossip_sync_missed(gossip); /* It joined, and we have missed the news. */
+    }
+    gossip_send(gossip, &source, gossip_member_is_at(gossip, ping->source_node, &source));
+}
+
+void gossip_hear_indirect_ping(struct gossip *gossip, const struct gossip_address *from,
+                               const struct message *ping)
+{
+    struct gossip_address target;
+    struct relay *relay = NULL;
+
+    for (size_t i = 0; i < RELAYS_MAX && relay == NULL; i++) {
+        relay = gossip->relays[i].number == 0 ? &gossip->relays[i] : NULL;
+    }
+    if (relay == NULL || !gossip_address_from(ping->target, ping->port, &target)) {
+        gossip->counters.dropped++;
+        return;
+    }
+    *relay = (struct relay){
+        .number = ++gossip->number,
+        .asker_number = ping->seq_no,
+        .asker = source_of(ping, from),
+        /* The asker waits for twice the time-out, and has asked after the first: our no must be
+         * there in time, or it holds itself for unwell. */
+        .due_us = gossip->now_us + gossip->timing.probe_timeout_ms * (uint64_t)MS * 4 / 5,
+        .nack = ping->nack,
+    };
+    const struct message own = ping_of(gossip, ping->node, relay->number);
+    gossip_put(gossip, MESSAGE_PING, &own);
+    gossip_send(gossip, &target, gossip_member_is_at(gossip, ping->node, &target));
+    gossip_wake(gossip, TIMER_RELAY, relay->due_us);
+}
+
+void gossip_relay_tick(struct gossip *gossip)
+{
+    for (size_t i = 0; i < RELAYS_MAX; i++) {
+        struct relay *relay = &gossip->relays[i];
+
+        if (relay->number == 0) {
+            continue;
+        }
+        if (relay->due_us > gossip->now_us) {
+            gossip_wake(gossip, TIMER_RELAY, relay->due_us);
+            continue;
+        }
+        relay->number = 0;
+        if (relay->nack) {
+            gossip_put(gossip, MESSAGE_NACK, &(struct message){.seq_no = relay->asker_number});
+            gossip_send(gossip, &relay->asker, false);
+        }
+    }
+}

@@ -1,0 +1,299 @@
+/* Questions that go to all members, and the answers that Consul needs: `consul keyring` asks for
+ * the keys; a client that hears of another host with its name asks who is right, and leaves the
+ * pool if most members do not name its own address. */
+
+#include <openssl/evp.h>
+
+#include "server/gossip/core/gossip_internal.h"
+
+enum {
+    RELAY_FACTOR_MAX = 5, /* as in Consul */
+    FLAG_ACK = 1,
+    FLAG_NO_SPREAD = 2,
+    FILTER_NAMES = 0,
+    KEY_TEXT_BYTES = 4 * ((KEYRING_KEY_BYTES_MAX + 2) / 3) + 1,
+};
+
+/* Ours are known again by this number: nothing is kept of them. */
+static uint32_t query_id(const struct gossip *gossip, uint64_t ltime)
+{
+    return (uint32_t)((gossip->query_salt ^ ltime) * 0x9e3779b97f4a7c15U >> 32);
+}
+
+/* Consul's own queries have no filters; of others we know only the list of names. */
+static bool is_asked(const struct gossip *gossip, struct slice filters)
+{
+    struct reader reader = reader_from(filters);
+    const uint64_t count = filters.size > 0 ? pack_read_head(&reader, PACK_LIST) : 0;
+
+    for (uint64_t i = 0; i < count && !reader.failed; i++) {
+        struct reader filter = reader_from(pack_read_raw(&reader));
+        bool fits = false;
+
+        if (reader_u8(&filter) == FILTER_NAMES) {
+            const uint64_t names = pack_read_head(&filter, PACK_LIST);
+
+            for (uint64_t k = 0; k < names && !filter.failed; k++) {
+                fits |= slice_equal(pack_read_raw(&filter), gossip->self->shown.name);
+            }
+        }
+        if (!fits) {
+            return false;
+        }
+    }
+    return !reader.failed;
+}
+
+/* --- answers --- */
+
+static void answer_conflict(const struct gossip *gossip, struct slice name, struct buffer *out)
+{
+    const struct member *member = gossip_member_find(gossip, name);
+
+    if (member == NULL || member->state == STATE_UNKNOWN) {
+        buffer_append_char(out, MESSAGE_MEMBER - MESSAGE_SERF);
+        buffer_append_char(out, (char)0xc0); /* nil */
+        return;
+    }
+    struct message answer = gossip_message_about(member);
+    answer.status = member->shown.status;
+    answer.tags = slice_from(answer.meta.data + 1, answer.meta.size - 1);
+    for (size_t i = 0; i < 3; i++) {
+        answer.protocol[i] = member->shown.versions[2 - i];
+        answer.delegate[i] = member->shown.versions[5 - i];
+    }
+    message_write(out, MESSAGE_MEMBER, &answer);
+}
+
+static struct slice key_text(const struct gossip_key *key, char out[KEY_TEXT_BYTES])
+{
+    const int size =
+        EVP_EncodeBlock((unsigned char *)out, (const unsigned char *)key->bytes, key->size);
+
+    return slice_from(out, (size_t)size);
+}
+
+static void answer_failure(const char *failure, struct buffer *out)
+{
+    message_write(out, MESSAGE_KEY_RESPONSE,
+                  &(struct message){.result = failure == NULL,
+                                    .text = slice_from_text(failure == NULL ? "" : failure),
+                                    .primary_key = SLICE_EMPTY});
+}
+
+static void answer_list_keys(const struct gossip_keyring *keyring, struct buffer *out)
+{
+    struct buffer keys = {0};
+    msgpack_packer packer = pack_into(&keys);
+    char text[KEY_TEXT_BYTES];
+    struct message answer = {.result = keyring->count > 0, .text = SLICE_EMPTY};
+
+    msgpack_pack_array(&packer, keyring->count);
+    for (size_t i = 0; i < keyring->count; i++) {
+        pack_raw(&packer, key_text(&keyring->keys[i], text));
+    }
+    answer.keys = buffer_slice(&keys);
+    answer.primary_key = keyring->count > 0 ? key_text(&keyring->keys[0], text) : SLICE_EMPTY;
+    if (!answer.result) {
+        answer.text = SLICE_LITERAL("Keyring is empty (encryption not enabled)");
+    }
+    message_write(out, MESSAGE_KEY_RESPONSE, &answer);
+    buffer_deinit(&keys);
+}
+
+static void answer_change_keys(struct gossip *gossip, struct slice request, struct buffer *out,
+                               const char *(*change)(struct gossip_keyring *, struct slice))
+{
+    struct reader reader = reader_from(request);
+    struct message read;
+    const char *failure = "the key request cannot be read";
+
+    if (reader_u8(&reader) == MESSAGE_KEY_REQUEST - MESSAGE_SERF && message_read(&reader, &read)) {
+        failure = gossip->keyring.count == 0 ? "No keyring to modify (encryption not enabled)"
+                                             : change(&gossip->keyring, read.key);
+    }
+    if (failure == NULL) {
+        gossip_tell(gossip, GOSSIP_EVENT_KEYRING, NULL);
+    }
+    answer_failure(failure, out);
+}
+
+static void answer_keys(struct gossip *gossip, const struct message *query, struct buffer *out)
+{
+    static const struct {
+        const char *name;
+        const char *(*change)(struct gossip_keyring *, struct slice);
+    } queries[] = {{"_serf_list-keys", NULL},
+                   {"_serf_install-key", keyring_install},
+                   {"_serf_use-key", keyring_use},
+                   {"_serf_remove-key", keyring_remove}};
+
+    for (size_t i = 0; i < sizeof(queries) / sizeof(queries[0]); i++) {
+        if (!slice_equal(query->name, slice_from_text(queries[i].name))) {
+            continue;
+        }
+        if (gossip->keyring.count > 0 && !gossip->sealed) {
+            /* While a pool is switched over to encryption, plain packets are read as well: nobody
+             * must learn or change the keys by one. */
+            answer_failure("the request was not encrypted", out);
+        } else if (queries[i].change == NULL) {
+            answer_list_keys(&gossip->keyring, out);
+        } else {
+            answer_change_keys(gossip, query->payload, out, queries[i].change);
+        }
+    }
+}
+
+/* Leaves `out` empty when there is nothing to say. */
+static void answer(struct gossip *gossip, const struct message *query, struct buffer *out)
+{
+    if (!slice_equal(query->name, SLICE_LITERAL("_serf_conflict"))) {
+        answer_keys(gossip, query, out);
+    } else if (!slice_equal(query->payload, gossip->self->shown.name)) {
+        answer_conflict(gossip, query->payload, out);
+    }
+}
+
+/* Has some other members pass the response on, in case that the asker does not get ours. */
+static void respond_by_others(struct gossip *gossip, const struct message *query,
+                              const struct gossip_address *asker, const struct message *response)
+{
+    struct member *helpers[RELAY_FACTOR_MAX];
+    struct buffer address = {0};
+    struct buffer relay = {0};
+    msgpack_packer packer = pack_into(&address);
+    const size_t wanted =
+        query->relay_factor < RELAY_FACTOR_MAX ? query->relay_factor : RELAY_FACTOR_MAX;
+    const size_t count = gossip_member_pick(gossip, wanted, NULL, helpers);
+
+    msgpack_pack_map(&packer, 3);
+    pack_raw(&packer, SLICE_LITERAL("IP"));
+    pack_raw(&packer, gossip_address_ip(asker));
+    pack_raw(&packer, SLICE_LITERAL("Port"));
+    msgpack_pack_uint32(&packer, asker->port);
+    pack_raw(&packer, SLICE_LITERAL("Zone"));
+    pack_raw(&packer, SLICE_EMPTY);
+    message_write(
+        &relay, MESSAGE_RELAY,
+        &(struct message){.dest_addr = buffer_slice(&address), .dest_name = query->source_node});
+    message_write(&relay, MESSAGE_RESPONSE, response);
+    for (size_t i = 0; i < count && !address.failed && !relay.failed; i++) {
+        gossip_put_serf(gossip, buffer_slice(&relay));
+        gossip_send(gossip, &helpers[i]->shown.address, false);
+    }
+    buffer_deinit(&address);
+    buffer_deinit(&relay);
+}
+
+static void respond(struct gossip *gossip, const struct message *query, uint32_t flags,
+                    struct slice payload)
+{
+    struct gossip_address asker;
+    const struct message response = {.ltime = query->ltime,
+                                     .id = query->id,
+                                     .from = gossip->self->shown.name,
+                                     .flags = flags,
+                                     .payload = payload};
+
+    if (gossip_address_from(query->addr, query->port, &asker)) {
+        gossip_put(gossip, MESSAGE_RESPONSE, &response);
+        gossip_send(gossip, &asker, false);
+        if (query->relay_factor > 0) {
+            respond_by_others(gossip, query, &asker, &response);
+        }
+    }
+}
+
+/* --- what comes --- */
+
+void gossip_hear_query(struct gossip *gossip, const struct message *query)
+{
+    struct buffer payload = {0};
+
+    if (!gossip_clock_see(&gossip->query_clock, query->ltime) ||
+        !gossip_recent_add(&gossip->queries, query->ltime, query->id, (struct slice){0})) {
+        return;
+    }
+    if ((query->flags & FLAG_NO_SPREAD) == 0) {
+        gossip_spread_message(gossip, TOPIC_QUERY, MESSAGE_QUERY, query, NULL);
+    }
+    if (!is_asked(gossip, query->filters)) {
+        return;
+    }
+    if ((query->flags & FLAG_ACK) != 0) {
+        respond(gossip, query, FLAG_ACK, (struct slice){0});
+    }
+    answer(gossip, query, &payload);
+    if (payload.size > 0) {
+        respond(gossip, query, 0, buffer_slice(&payload));
+    }
+    buffer_deinit(&payload);
+}
+
+/* A response may come several times, passed on by others. A bit for each of the last queries says
+ * that it was here. */
+static bool is_first_response(struct member *member, uint64_t ltime)
+{
+    if (ltime > member->response_ltime) {
+        const uint64_t later = ltime - member->response_ltime;
+
+        member->responses = later < 64 ? member->responses << later : 0;
+        member->response_ltime = ltime;
+    }
+    const uint64_t bit = member->response_ltime - ltime;
+    if (bit >= 64 || (member->responses >> bit & 1) != 0) {
+        return false;
+    }
+    member->responses |= (uint64_t)1 << bit;
+    return true;
+}
+
+void gossip_hear_response(struct gossip *gossip, const struct message *response)
+{
+    struct member *member = gossip_member_find(gossip, response->from);
+
+    if (response->id == query_id(gossip, response->ltime) && (response->flags & FLAG_ACK) == 0 &&
+        member != NULL && is_first_response(member, response->ltime)) {
+        gossip->host.tell(gossip->host.context,
+                          &(struct gossip_event){.type = GOSSIP_EVENT_RESPONSE,
+                                                 .name = response->from,
+                                                 .payload = response->payload,
+                                                 .ltime = response->ltime});
+    }
+}
+
+void gossip_hear_relay(struct gossip *gossip, const struct message *relay, struct slice message)
+{
+    const struct member *target = gossip_member_find(gossip, relay->dest_name);
+
+    /* Only to members, and only what fits a datagram: nobody else's address can be made a target.
+     */
+    if (target == NULL || target->state > STATE_SUSPECT || message.size > PACKET_ROOM) {
+        gossip->counters.dropped++;
+        return;
+    }
+    gossip_put_serf(gossip, message);
+    gossip_send(gossip, &target->shown.address, false);
+}
+
+uint64_t gossip_query(struct gossip *gossip, uint64_t now_us, struct slice name,
+                      struct slice payload, uint32_t timeout_ms, uint32_t relay_factor)
+{
+    const struct gossip_member *self = &gossip->self->shown;
+    const struct message query = {
+        .ltime = gossip->query_clock,
+        .id = query_id(gossip, gossip->query_clock),
+        .addr = gossip_address_ip(&self->address),
+        .port = self->address.port,
+        .source_node = self->name,
+        .timeout_ns = timeout_ms * (uint64_t)1000 * 1000,
+        .relay_factor = relay_factor,
+        .name = name,
+        .payload = payload,
+    };
+
+    gossip->now_us = now_us;
+    gossip->sealed = true;
+    gossip_hear_query(gossip, &query);
+    return query.ltime;
+}

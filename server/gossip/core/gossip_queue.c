@@ -1,0 +1,181 @@
+/* News waits here until it was sent often enough to have reached everybody: 4 x log10 of the pool.
+ * What was sent least goes first. */
+
+#include <assert.h>
+#include <math.h>
+#include <stdlib.h>
+
+#include "server/gossip/core/gossip_internal.h"
+
+enum {
+    MISFITS_MAX = 16, /* messages that are tried in vain when a datagram is nearly full */
+    NODES_MAX = 16,   /* upper limit of timing.gossip_nodes */
+    BURST_MAX = 8,    /* datagrams for one member at one time */
+    BURST_NEWS = 32,  /* one more for so much waiting news */
+    /* Of 300 members one misses every 500th piece of news that each sends 12 times; every 25,000th,
+     * if it is 16 times: which costs little while there is not much. */
+    QUEUE_SHORT = 16,
+    SENT_MORE = 4,
+    GATHER_MS = 5, /* for what comes at one time */
+};
+
+static uint32_t transmits_wanted(const struct gossip *gossip)
+{
+    const double nodes = (double)gossip->alive_count + 1;
+    const uint32_t more = gossip->queue_count < QUEUE_SHORT ? SENT_MORE : 0;
+    const uint32_t wanted = gossip->timing.retransmit_mult * (uint32_t)ceil(log10(nodes)) + more;
+
+    return wanted < TRANSMITS_MAX ? wanted : TRANSMITS_MAX;
+}
+
+/* Frees a broadcast that is in no list any more. */
+static void queue_forget(struct gossip *gossip, struct broadcast *broadcast)
+{
+    gossip->queue_count--;
+    if (broadcast->owner != NULL) {
+        *broadcast->owner = NULL;
+    }
+    free(broadcast);
+}
+
+void gossip_queue_drop(struct gossip *gossip, struct broadcast *broadcast)
+{
+    if (broadcast != NULL) {
+        TAILQ_REMOVE(&gossip->queue[broadcast->topic][broadcast->sent], broadcast, entry);
+        queue_forget(gossip, broadcast);
+    }
+}
+
+/* Drops what was sent most often, of the least important topic. */
+static void queue_drop_last(struct gossip *gossip)
+{
+    for (size_t topic = TOPICS; topic > 0; topic--) {
+        for (size_t sent = TRANSMITS_MAX; sent > 0; sent--) {
+            struct broadcast *broadcast = TAILQ_FIRST(&gossip->queue[topic - 1][sent - 1]);
+
+            if (broadcast != NULL) {
+                gossip_queue_drop(gossip, broadcast);
+                return;
+            }
+        }
+    }
+}
+
+void gossip_queue_clear(struct gossip *gossip)
+{
+    while (gossip->queue_count > 0) {
+        queue_drop_last(gossip);
+    }
+}
+
+void gossip_spread(struct gossip *gossip, enum topic topic, struct slice bytes,
+                   struct broadcast **owner)
+{
+    if (owner != NULL) {
+        gossip_queue_drop(gossip, *owner);
+    }
+    if (bytes.size + PART_BYTES * 2 > PACKET_ROOM - KEYRING_OVERHEAD_BYTES) {
+        gossip->counters.dropped++;
+        return;
+    }
+    if (gossip->queue_count >= QUEUE_MAX) {
+        queue_drop_last(gossip);
+    }
+    struct broadcast *broadcast = malloc(sizeof(*broadcast) + bytes.size);
+    if (broadcast == NULL) {
+        return; /* As if its datagrams were lost: the next push/pull brings it. */
+    }
+    *broadcast = (struct broadcast){.owner = owner, .topic = topic, .size = bytes.size};
+    memcpy(broadcast->bytes, bytes.data, bytes.size);
+    TAILQ_INSERT_TAIL(&gossip->queue[topic][0], broadcast, entry);
+    gossip->queue_count++;
+    if (owner != NULL) {
+        *owner = broadcast;
+    }
+    if (gossip->due_us[TIMER_GOSSIP] == GOSSIP_NEVER) {
+        /* After some silence news is passed on at once: so it is with all within a few round trips.
+         */
+        const uint64_t soon_us = gossip->now_us + (uint64_t)GATHER_MS * MS;
+        const uint64_t earliest_us =
+            gossip->spread_us + gossip->timing.gossip_interval_ms * (uint64_t)MS;
+
+        gossip_wake(gossip, TIMER_GOSSIP, soon_us > earliest_us ? soon_us : earliest_us);
+    }
+}
+
+void gossip_spread_message(struct gossip *gossip, enum topic topic, enum message_type type,
+                           const struct message *message, struct broadcast **owner)
+{
+    buffer_clear(&gossip->scratch);
+    if (type >= MESSAGE_SERF) {
+        buffer_append_char(&gossip->scratch, MESSAGE_USER);
+    }
+    message_write(&gossip->scratch, type, message);
+    if (!gossip->scratch.failed) {
+        gossip_spread(gossip, topic, buffer_slice(&gossip->scratch), owner);
+    }
+}
+
+/* Adds a waiting message to the datagram, if there is room, and moves it to `taken`. */
+static bool queue_take(struct gossip *gossip, struct broadcast *broadcast, struct broadcasts *taken)
+{
+    struct outgoing *out = &gossip->out;
+    const size_t room = PACKET_ROOM - (gossip->keyring.count > 0 ? KEYRING_OVERHEAD_BYTES : 0);
+
+    if (PART_BYTES * (out->count + 2) + out->messages.size + broadcast->size > room ||
+        out->count == PARTS_MAX) {
+        return false;
+    }
+    out->sizes[out->count++] = (uint16_t)broadcast->size;
+    buffer_append(&out->messages, broadcast->bytes, broadcast->size);
+    TAILQ_REMOVE(&gossip->queue[broadcast->topic][broadcast->sent], broadcast, entry);
+    TAILQ_INSERT_TAIL(taken, broadcast, entry);
+    return true;
+}
+
+void gossip_queue_fill(struct gossip *gossip)
+{
+    struct broadcasts taken = TAILQ_HEAD_INITIALIZER(taken);
+    struct broadcast *broadcast;
+    struct broadcast *next;
+    size_t misfits = 0;
+
+    for (size_t i = 0; i < TOPICS * TRANSMITS_MAX && gossip->queue_count > 0; i++) {
+        broadcast = TAILQ_FIRST(&gossip->queue[i / TRANSMITS_MAX][i % TRANSMITS_MAX]);
+        while (broadcast != NULL && misfits < MISFITS_MAX) {
+            next = TAILQ_NEXT(broadcast, entry);
+            misfits += queue_take(gossip, broadcast, &taken) ? 0 : 1;
+            broadcast = next;
+        }
+    }
+    /* Only now, so that nothing is taken twice. */
+    const uint32_t wanted = transmits_wanted(gossip);
+    while ((broadcast = TAILQ_FIRST(&taken)) != NULL) {
+        TAILQ_REMOVE(&taken, broadcast, entry);
+        broadcast->sent++;
+        if (broadcast->sent < wanted) {
+            TAILQ_INSERT_TAIL(&gossip->queue[broadcast->topic][broadcast->sent], broadcast, entry);
+        } else {
+            queue_forget(gossip, broadcast);
+        }
+    }
+}
+
+void gossip_queue_tick(struct gossip *gossip)
+{
+    struct member *chosen[NODES_MAX];
+    const size_t wanted = gossip->timing.gossip_nodes;
+    const size_t count =
+        gossip_member_pick(gossip, wanted < NODES_MAX ? wanted : NODES_MAX, NULL, chosen);
+
+    gossip->spread_us = gossip->now_us;
+    const size_t burst = 1 + gossip->queue_count / BURST_NEWS;
+    for (size_t i = 0; i < count * (burst < BURST_MAX ? burst : BURST_MAX); i++) {
+        gossip_send(gossip, &chosen[i % count]->shown.address, true);
+    }
+    /* Alone, news waits until somebody comes: that is news itself, and wakes this timer. */
+    if (count > 0 && gossip->queue_count > 0) {
+        gossip_wake(gossip, TIMER_GOSSIP,
+                    gossip->now_us + gossip->timing.gossip_interval_ms * (uint64_t)MS);
+    }
+}

@@ -1,0 +1,456 @@
+/* What becomes of what is heard: at one incarnation a suspicion beats life and death beats both;
+ * only a higher incarnation brings back to life, and only the member itself may raise it
+ * (SWIM 4.2). */
+
+#include <assert.h>
+#include <math.h>
+#include <stdlib.h>
+
+#include "server/gossip/core/gossip_internal.h"
+
+enum {
+    NAME_FREE_MS = 30000, /* after which a dead member's name may move to another host */
+    CAME_MANY = 16,       /* of so much news, somebody misses a piece */
+    REFUSED_MS = 60000,   /* after which a stranger is told of again */
+    INCARNATION_FREE = INT32_MAX,
+    INCARNATION_STEP = 65536,
+    GROWTH_MS = 60000,
+    GROWTH_MAX = 4096,      /* new members in that time: forged ones would fill the catalog, too */
+    SUSPICION_MAX_MULT = 6, /* how much longer a suspicion lasts that nobody confirms */
+};
+
+void gossip_health_change(struct gossip *gossip, int change)
+{
+    const int health = (int)gossip->health + change;
+
+    gossip->health = health < 0 ? 0 : health > HEALTH_MAX ? HEALTH_MAX : (uint32_t)health;
+}
+
+void gossip_member_become(struct gossip *gossip, struct member *member, enum state state,
+                          enum gossip_status status)
+{
+    const bool lives = state <= STATE_SUSPECT;
+    const bool lived = member->state <= STATE_SUSPECT;
+
+    gossip->alive_count += (size_t)lives - (size_t)lived;
+    gossip->unknown_count -= member->state == STATE_UNKNOWN && state != STATE_UNKNOWN;
+    gossip->failed_count +=
+        (size_t)(status == GOSSIP_FAILED) - (size_t)(member->shown.status == GOSSIP_FAILED);
+    if (lives != lived || status != member->shown.status) {
+        member->shown.changed_us = gossip->now_us;
+    }
+    member->state = state;
+    member->shown.status = status;
+    gossip_observe(gossip, member);
+}
+
+struct message gossip_message_about(const struct member *member)
+{
+    const struct gossip_member *shown = &member->shown;
+
+    return (struct message){
+        .node = shown->name,
+        .name = shown->name, /* as a push/pull calls it */
+        .incarnation = shown->incarnation,
+        .addr = gossip_address_ip(&shown->address),
+        .port = shown->address.port,
+        .meta = shown->meta,
+        .vsn = slice_from((const char *)shown->versions, GOSSIP_VERSION_BYTES),
+    };
+}
+
+void gossip_announce(struct gossip *gossip)
+{
+    const struct message alive = gossip_message_about(gossip->self);
+
+    gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_ALIVE, &alive, &gossip->self->news);
+}
+
+/* A forged incarnation must not be so high that the member cannot go beyond it: it would stay dead.
+ * The upper half is reached in steps only. */
+static bool is_possible(uint32_t known, uint32_t claimed)
+{
+    return claimed <= INCARNATION_FREE || claimed <= known || claimed - known <= INCARNATION_STEP;
+}
+
+/* Somebody says of this member what is not so. */
+static void refute(struct gossip *gossip, uint32_t claimed)
+{
+    struct gossip_member *self = &gossip->self->shown;
+
+    if (gossip->leave != LEAVE_NONE || !is_possible(self->incarnation, claimed)) {
+        return;
+    }
+    if (claimed >= self->incarnation) {
+        self->incarnation = claimed + 1;
+        gossip_health_change(gossip, 1);
+        gossip_announce(gossip);
+    } else if (gossip->self->news == NULL) {
+        gossip_announce(gossip); /* It was refuted already, but not everybody has heard. */
+    }
+}
+
+/* --- alive --- */
+
+/* Why a member with these tags does not belong here; NULL: it does (Consul's merge delegate). */
+static const char *tags_refusal(const struct gossip *gossip, const struct gossip_member *stranger)
+{
+    const struct gossip_member *self = &gossip->self->shown;
+
+    if (!slice_equal(gossip_tag(stranger, "dc"), gossip_tag(self, "dc"))) {
+        return "it is in another datacenter";
+    }
+    if (!slice_equal(gossip_tag(stranger, "segment"), gossip_tag(self, "segment"))) {
+        return "it is in another network segment";
+    }
+    const struct slice id = gossip_tag(stranger, "id");
+    if (id.size > 0 && slice_equal(id, gossip_tag(self, "id")) &&
+        !slice_equal(stranger->name, self->name) &&
+        !gossip_address_equal(&stranger->address, &self->address)) { /* Else it is its old name. */
+        return "it has this member's node id: it is what this node was before, or a copy of its "
+               "data folder";
+    }
+    return NULL;
+}
+
+void gossip_refuse(struct gossip *gossip, struct slice name, const struct gossip_address *address,
+                   const char *reason)
+{
+    const struct gossip_event event = {
+        .type = GOSSIP_EVENT_REFUSED, .name = name, .address = *address, .reason = reason};
+    const uint64_t hash = gossip_hash(name) ^ gossip_hash(gossip_address_ip(address)) * 3 ^
+                          gossip_hash(slice_from_text(reason)) * 5;
+    size_t place = REFUSED_MAX;
+
+    for (size_t i = 0; i < REFUSED_MAX; i++) {
+        if (gossip->refused[i].until_us <= gossip->now_us) {
+            place = i;
+        } else if (gossip->refused[i].hash == hash) {
+            return;
+        }
+    }
+    if (place == REFUSED_MAX) {
+        return;
+    }
+    gossip->refused[place].hash = hash;
+    gossip->refused[place].until_us = gossip->now_us + (uint64_t)REFUSED_MS * MS;
+    gossip->host.tell(gossip->host.context, &event);
+}
+
+/* Whether a known name may come from another address. With the same node id it is the same node,
+ * which has moved. */
+static bool may_move(const struct gossip *gossip, const struct member *member,
+                     const struct gossip_member *said)
+{
+    const struct slice id = gossip_tag(said, "id");
+
+    return (id.size > 0 && slice_equal(id, gossip_tag(&member->shown, "id"))) ||
+           member->state == STATE_LEFT || member->state == STATE_UNKNOWN ||
+           (member->state == STATE_DEAD &&
+            gossip->now_us - member->shown.changed_us > (uint64_t)NAME_FREE_MS * MS);
+}
+
+/* Takes over what an `alive` says. False: no memory. */
+static bool member_update(struct member *member, const struct gossip_member *said)
+{
+    struct gossip_member *shown = &member->shown;
+
+    if (!slice_equal(shown->meta, said->meta)) {
+        char *meta = malloc(said->meta.size + 1); /* never empty */
+        if (meta == NULL) {
+            return false;
+        }
+        memcpy(meta, said->meta.data, said->meta.size);
+        free((char *)(uintptr_t)shown->meta.data);
+        shown->meta = slice_from(meta, said->meta.size);
+    }
+    shown->address = said->address;
+    memcpy(shown->versions, said->versions, sizeof(shown->versions));
+    shown->incarnation = said->incarnation;
+    return true;
+}
+
+static bool is_text(struct slice name)
+{
+    for (size_t i = 0; i < name.size; i++) {
+        if ((uint8_t)name.data[i] < ' ' || name.data[i] == 0x7f) {
+            return false; /* It would forge lines of logs. */
+        }
+    }
+    return name.size > 0;
+}
+
+static bool alive_read(const struct message *alive, struct gossip_member *out)
+{
+    *out = (struct gossip_member){
+        .name = alive->node, .meta = alive->meta, .incarnation = alive->incarnation};
+    if (alive->vsn.size != GOSSIP_VERSION_BYTES || alive->meta.size == 0 ||
+        alive->meta.size > GOSSIP_META_BYTES_MAX || !is_text(alive->node) ||
+        !gossip_address_from(alive->addr, alive->port, &out->address)) {
+        return false;
+    }
+    memcpy(out->versions, alive->vsn.data, GOSSIP_VERSION_BYTES);
+    return true;
+}
+
+const char *gossip_refusal(struct gossip *gossip, const struct message *alive)
+{
+    const struct member *known = gossip_member_find(gossip, alive->node);
+    struct gossip_member said;
+
+    if (!alive_read(alive, &said)) {
+        return NULL;
+    }
+    /* Most have the tags with which they came, and were looked at then. */
+    const char *reason = known != NULL && slice_equal(known->shown.meta, said.meta)
+                             ? NULL
+                             : tags_refusal(gossip, &said);
+    if (reason == NULL && gossip->host.refuse != NULL) {
+        reason = gossip->host.refuse(gossip->host.context, &said);
+    }
+    if (reason != NULL) {
+        gossip_refuse(gossip, said.name, &said.address, reason);
+    }
+    return reason;
+}
+
+/* Whether one more may come now. */
+static bool may_grow(struct gossip *gossip)
+{
+    if (gossip->newcomer || gossip->now_us - gossip->grown_us > (uint64_t)GROWTH_MS * MS) {
+        gossip->grown_us = gossip->now_us;
+        gossip->grown = 0;
+    }
+    return gossip->grown++ < GROWTH_MAX;
+}
+
+static void hear_alive_self(struct gossip *gossip, const struct gossip_member *said)
+{
+    const struct gossip_member *self = &gossip->self->shown;
+    const bool elsewhere = !gossip_address_equal(&said->address, &self->address);
+
+    if (said->incarnation < self->incarnation || gossip->leave != LEAVE_NONE) {
+        return;
+    }
+    if (elsewhere && gossip->claimed) {
+        gossip_refuse(gossip, said->name, &said->address, "it has this member's name");
+        return;
+    }
+    /* It speaks of an earlier life of this member, or of another host with its name. Against the
+     * latter it insists once only: two that always did would keep the pool busy. */
+    gossip->claimed |= elsewhere;
+    if (elsewhere || said->incarnation > self->incarnation ||
+        !slice_equal(said->meta, self->meta)) {
+        refute(gossip, said->incarnation);
+    }
+}
+
+void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
+{
+    struct gossip_member said;
+
+    if (!alive_read(alive, &said)) {
+        gossip->counters.dropped++;
+        return;
+    }
+    struct member *member = gossip_member_find(gossip, said.name);
+    if (member == gossip->self) {
+        hear_alive_self(gossip, &said);
+        return;
+    }
+    if (gossip_refusal(gossip, alive) != NULL) {
+        return;
+    }
+    if (member == NULL &&
+        (!may_grow(gossip) || (member = gossip_member_add(gossip, said.name)) == NULL)) {
+        gossip->counters.dropped++;
+        return;
+    }
+    if (member->state != STATE_UNKNOWN &&
+        !is_possible(member->shown.incarnation, said.incarnation)) {
+        gossip->counters.dropped++;
+        return;
+    }
+    const bool moved = !gossip_address_equal(&said.address, &member->shown.address);
+    if (moved && !may_move(gossip, member, &said)) {
+        gossip_refuse(gossip, said.name, &said.address,
+                      "its name is taken: another host has it, or had it a moment ago");
+        return;
+    }
+    if (gossip_is_mistaken(gossip, member) && !moved &&
+        said.incarnation == member->shown.incarnation) {
+        gossip_member_revive(gossip, member);
+        return;
+    }
+    if (member->state != STATE_UNKNOWN && said.incarnation <= member->shown.incarnation) {
+        if (member->state >= STATE_DEAD) { /* A stale rumour, or the beginning of another life. */
+            const struct message about = gossip_message_about(member);
+            gossip_ask(gossip, &about, &said.address, ++gossip->number);
+        }
+        return;
+    }
+    const bool joined = member->state > STATE_SUSPECT;
+    const bool updated = moved || !slice_equal(said.meta, member->shown.meta);
+    if (!member_update(member, &said)) {
+        return;
+    }
+    const bool leaving = member->state == STATE_UNKNOWN && member->shown.status == GOSSIP_LEAVING;
+    const bool was_failed = member->shown.status == GOSSIP_FAILED;
+    gossip_member_become(gossip, member, STATE_ALIVE,
+                         joined && !leaving ? GOSSIP_ALIVE : member->shown.status);
+    if (!gossip->newcomer) {
+        gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_ALIVE, alive, &member->news);
+    }
+    gossip->came += joined && !gossip->newcomer;
+    if (joined && gossip->came == CAME_MANY) {
+        gossip_sync_missed(gossip);
+    }
+    if (joined || updated) {
+        gossip_tell(gossip, joined ? GOSSIP_EVENT_JOINED : GOSSIP_EVENT_UPDATED, member);
+    }
+    /* When most have failed, it was rather this member that was cut off: it asks for the rest. */
+    if (was_failed && gossip->failed_count > gossip->alive_count) {
+        gossip_sync_soon(gossip, 1);
+    }
+}
+
+void gossip_member_revive(struct gossip *gossip, struct member *member)
+{
+    const bool joined = member->shown.status == GOSSIP_FAILED;
+
+    gossip_member_become(gossip, member, STATE_ALIVE, joined ? GOSSIP_ALIVE : member->shown.status);
+    gossip_queue_drop(gossip, member->news);
+    if (joined) {
+        gossip_tell(gossip, GOSSIP_EVENT_JOINED, member);
+    }
+}
+
+/* --- suspect --- */
+
+/* How long a suspicion lasts from its start on, with so many confirmations (Lifeguard 4.2). */
+static uint64_t suspicion_us(const struct gossip *gossip, uint32_t confirmations, uint32_t wanted)
+{
+    const double nodes = (double)gossip->alive_count;
+    const double least = gossip->timing.suspicion_mult * fmax(1, log10(nodes)) *
+                         gossip->timing.probe_interval_ms * MS;
+    const double most = wanted == 0 ? least : SUSPICION_MAX_MULT * least;
+
+    if (confirmations == 0) {
+        return (uint64_t)most;
+    }
+    const double share = log(confirmations + 1.0) / log(wanted + 1.0);
+    return (uint64_t)fmax(least, most - (most - least) * share);
+}
+
+/* Notes who suspects; false if that is known, or nobody needs to know. */
+static bool suspicion_confirm(struct gossip *gossip, struct member *member, struct slice accuser)
+{
+    struct suspicion *suspicion = &member->suspicion;
+    const uint64_t hash = gossip_hash(accuser);
+
+    for (uint32_t i = 0; i < suspicion->count; i++) {
+        if (suspicion->accusers[i] == hash) {
+            return false;
+        }
+    }
+    if (suspicion->count > suspicion->wanted) {
+        return false;
+    }
+    suspicion->accusers[suspicion->count++] = hash;
+    suspicion->due_us =
+        suspicion->start_us + suspicion_us(gossip, suspicion->count - 1, suspicion->wanted);
+    gossip_wake(gossip, TIMER_SUSPICION, suspicion->due_us);
+    return true;
+}
+
+void gossip_hear_suspect(struct gossip *gossip, const struct message *suspect)
+{
+    struct member *member = gossip_member_find(gossip, suspect->node);
+
+    if (member == gossip->self) {
+        refute(gossip, suspect->incarnation);
+        return;
+    }
+    if (member == NULL || member->state > STATE_SUSPECT ||
+        suspect->incarnation < member->shown.incarnation ||
+        !is_possible(member->shown.incarnation, suspect->incarnation)) {
+        return;
+    }
+    if (member->state == STATE_ALIVE) {
+        /* Who is suspected and who suspects cannot confirm. */
+        const uint32_t mult = gossip->timing.suspicion_mult;
+        const uint32_t wanted = mult > 2 ? mult - 2 : 0;
+
+        member->shown.incarnation = suspect->incarnation;
+        gossip_member_become(gossip, member, STATE_SUSPECT, member->shown.status);
+        member->suspicion = (struct suspicion){
+            .start_us = gossip->now_us,
+            .wanted = gossip->alive_count < wanted + 2 ? 0
+                      : wanted > CONFIRMATIONS_MAX     ? CONFIRMATIONS_MAX
+                                                       : wanted,
+        };
+    }
+    if (suspicion_confirm(gossip, member, suspect->from)) {
+        gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_SUSPECT, suspect, &member->news);
+    }
+}
+
+void gossip_suspicion_extend(struct gossip *gossip, uint64_t us)
+{
+    for (size_t i = 0; i < gossip->member_count; i++) {
+        gossip->members[i]->suspicion.start_us += us;
+        gossip->members[i]->suspicion.due_us += us;
+        gossip->members[i]->answered_us += us;
+    }
+}
+
+void gossip_suspicion_tick(struct gossip *gossip)
+{
+    uint64_t due_us = GOSSIP_NEVER;
+
+    for (size_t i = 0; i < gossip->member_count; i++) {
+        struct member *member = gossip->members[i];
+
+        if (member->state == STATE_SUSPECT && member->suspicion.due_us <= gossip->now_us) {
+            const struct message dead = {.node = member->shown.name,
+                                         .incarnation = member->shown.incarnation,
+                                         .from = gossip->self->shown.name};
+            gossip_hear_dead(gossip, &dead);
+        } else if (member->state == STATE_SUSPECT && member->suspicion.due_us < due_us) {
+            due_us = member->suspicion.due_us;
+        }
+    }
+    gossip_wake(gossip, TIMER_SUSPICION, due_us);
+}
+
+/* --- dead --- */
+
+void gossip_hear_dead(struct gossip *gossip, const struct message *dead)
+{
+    struct member *member = gossip_member_find(gossip, dead->node);
+
+    if (member == gossip->self) {
+        refute(gossip, dead->incarnation);
+        return;
+    }
+    if (member == NULL || member->state > STATE_SUSPECT ||
+        dead->incarnation < member->shown.incarnation ||
+        !is_possible(member->shown.incarnation, dead->incarnation)) {
+        return;
+    }
+    const bool left = member->shown.status == GOSSIP_LEAVING;
+    member->doubtful = gossip_is_alone(gossip);
+    member->shown.incarnation = dead->incarnation;
+    gossip_member_become(gossip, member,
+                         slice_equal(dead->from, dead->node) ? STATE_LEFT : STATE_DEAD,
+                         left ? GOSSIP_LEFT : GOSSIP_FAILED);
+    if (member->doubtful) {
+        gossip_queue_drop(gossip, member->news);
+    } else {
+        gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_DEAD, dead, &member->news);
+    }
+    gossip_tell(gossip, left ? GOSSIP_EVENT_LEFT : GOSSIP_EVENT_FAILED, member);
+    if (left && member->prune) {
+        gossip_wake(gossip, TIMER_REAP, gossip->now_us);
+    }
+}

@@ -1,0 +1,373 @@
+/* Streams: pings over TCP, and the push/pull, by which two members tell each other all they know. A
+ * sealed message says in five bytes what it is and how long; the seal covers them, too. */
+
+#include <assert.h>
+#include <math.h>
+
+#include "server/gossip/core/gossip_internal.h"
+
+enum {
+    SYNC_MS = 30000,
+    SYNC_AGAIN_MS = 1000,  /* at the earliest */
+    SYNC_NODE_MS = 30,     /* for each member: so it costs some 10 KB/s at most */
+    MISSED_MS = 4000,      /* in which news of a new member comes, if it does */
+    SYNC_SCALE_NODES = 32, /* from here on each doubling of the pool adds one interval */
+    SEALED_HEAD_BYTES = 5,
+    STRANGERS_MAX = 64, /* suspects that are asked because of one push/pull: it may be forged */
+    INFLATED_STREAM_BYTES_MAX = 40 * 1024 * 1024, /* as later versions of memberlist */
+};
+
+static const char unreadable[] = "the message cannot be read";
+
+/* --- framing --- */
+
+/* How long the sealed part is, as the head says. */
+static size_t sealed_size(struct slice received)
+{
+    size_t size = 0;
+
+    assert(received.size >= SEALED_HEAD_BYTES);
+    for (size_t i = 1; i < SEALED_HEAD_BYTES; i++) {
+        size = size << 8 | (uint8_t)received.data[i];
+    }
+    return size;
+}
+
+bool gossip_scan_stream(struct gossip_scan *scan, struct slice received)
+{
+    struct message head;
+
+    if (received.size < SEALED_HEAD_BYTES) {
+        return false;
+    }
+    if (received.data[0] == MESSAGE_ENCRYPT) {
+        return received.size - SEALED_HEAD_BYTES >= sealed_size(received);
+    }
+    if (scan->at == 0) {
+        *scan = (struct gossip_scan){.at = 1, .values = 1};
+    }
+    struct reader reader = reader_from(received);
+    (void)reader_bytes(&reader, scan->at);
+    bool whole = pack_skip(&reader, &scan->values);
+    scan->at = (size_t)(reader.at - received.data);
+    if (whole && received.data[0] == MESSAGE_PUSH_PULL && !scan->in_nodes) {
+        struct reader again = reader_from(slice_from(received.data + 1, scan->at - 1));
+
+        if (message_read(&again, &head)) {
+            *scan = (struct gossip_scan){.at = scan->at,
+                                         .values = head.nodes,
+                                         .tail = head.user_state_bytes,
+                                         .in_nodes = true};
+            whole = pack_skip(&reader, &scan->values);
+            scan->at = (size_t)(reader.at - received.data);
+        }
+    }
+    return whole && received.size - scan->at >= scan->tail;
+}
+
+/* Appends a message as a stream has it. */
+static void stream_write(struct gossip *gossip, struct slice plain, struct buffer *out)
+{
+    char head[SEALED_HEAD_BYTES] = {MESSAGE_ENCRYPT};
+    const size_t size = plain.size + KEYRING_OVERHEAD_BYTES;
+
+    if (gossip->keyring.count == 0 || gossip->send_plain) {
+        buffer_append_slice(out, plain);
+        return;
+    }
+    for (size_t i = 1; i < SEALED_HEAD_BYTES; i++) {
+        head[i] = (char)(size >> (8 * (SEALED_HEAD_BYTES - 1 - i)));
+    }
+    buffer_append(out, head, sizeof(head));
+    gossip_seal(gossip, plain, slice_from(head, sizeof(head)), out);
+}
+
+static void stream_write_message(struct gossip *gossip, enum message_type type,
+                                 const struct message *message, struct buffer *out)
+{
+    buffer_clear(&gossip->scratch);
+    message_write(&gossip->scratch, type, message);
+    stream_write(gossip, buffer_slice(&gossip->scratch), out);
+}
+
+void gossip_call(struct gossip *gossip, const struct gossip_address *to, enum message_type type,
+                 const struct message *message)
+{
+    struct buffer request = {0};
+
+    stream_write_message(gossip, type, message, &request);
+    if (!request.failed) {
+        gossip->host.call(gossip->host.context, to, buffer_slice(&request));
+    }
+    buffer_deinit(&request);
+}
+
+/* What a stream's message is made of while it is read. */
+struct stream {
+    struct buffer opened;
+    struct buffer inflated;
+    struct slice message; /* borrows from one of them, or from what was received */
+};
+
+/* Returns NULL, or why the message cannot be taken. */
+static const char *stream_read(const struct gossip *gossip, struct slice received,
+                               struct stream *stream)
+{
+    const bool sealed = received.size > SEALED_HEAD_BYTES && received.data[0] == MESSAGE_ENCRYPT;
+
+    if (sealed && gossip->keyring.count == 0) {
+        return "Remote state is encrypted and encryption is not configured";
+    }
+    if (!sealed && gossip->keyring.count > 0 && !gossip->accept_plain) {
+        return "Encryption is configured but remote state is not encrypted";
+    }
+    if (sealed) {
+        const struct slice head = slice_from(received.data, SEALED_HEAD_BYTES);
+        const struct slice body =
+            slice_from(received.data + SEALED_HEAD_BYTES, received.size - SEALED_HEAD_BYTES);
+
+        if (!keyring_open(&gossip->keyring, body, head, &stream->opened)) {
+            return "No installed keys could decrypt the message";
+        }
+        received = buffer_slice(&stream->opened);
+    }
+    if (!gossip_unwrap(received, INFLATED_STREAM_BYTES_MAX, &stream->inflated, &stream->message) ||
+        stream->message.size < 2) {
+        return unreadable;
+    }
+    return NULL;
+}
+
+static void stream_deinit(struct stream *stream)
+{
+    buffer_deinit(&stream->opened);
+    buffer_deinit(&stream->inflated);
+}
+
+/* --- push/pull --- */
+
+/* Dead members are told, too: from this a member that has come back learns what to refute. */
+static void sync_write(struct gossip *gossip, bool join, struct buffer *out)
+{
+    struct buffer plain = {0};
+    struct buffer nodes = {0};
+    struct buffer state = {0};
+    struct message head = {.join = join};
+
+    for (size_t i = 0; i < gossip->member_count; i++) {
+        const struct member *member = gossip->members[i];
+
+        if (member->state != STATE_UNKNOWN && !gossip_is_mistaken(gossip, member)) {
+            struct message node = gossip_message_about(member);
+            node.state = member->state;
+            message_write(&nodes, MESSAGE_NODE, &node);
+            head.nodes++;
+        }
+    }
+    gossip_state_write(gossip, &state);
+    head.user_state_bytes = (uint32_t)state.size;
+    message_write(&plain, MESSAGE_PUSH_PULL, &head);
+    buffer_append_slice(&plain, buffer_slice(&nodes));
+    buffer_append_slice(&plain, buffer_slice(&state));
+    if (nodes.failed || state.failed || plain.failed) {
+        out->failed = true;
+    } else {
+        stream_write(gossip, buffer_slice(&plain), out);
+    }
+    buffer_deinit(&plain);
+    buffer_deinit(&nodes);
+    buffer_deinit(&state);
+}
+
+/* One of the other's members, as if it had been heard of by gossip. */
+static void sync_merge_node(struct gossip *gossip, struct message *node)
+{
+    struct gossip_address address;
+
+    node->from = node->state == STATE_LEFT ? node->name : gossip->self->shown.name;
+    if (node->state == STATE_ALIVE) {
+        gossip_hear_alive(gossip, node);
+    } else if (node->state == STATE_LEFT) {
+        gossip_hear_dead(gossip, node);
+    } else if (gossip_find(gossip, node->name) != NULL) {
+        /* Nobody is buried on hearsay: the other may be the one that was cut off. */
+        gossip_hear_suspect(gossip, node);
+    } else if (node->state == STATE_SUSPECT && gossip->strangers++ < STRANGERS_MAX &&
+               gossip_address_from(node->addr, node->port, &address)) {
+        gossip_ask(gossip, node, &address, ++gossip->number);
+    }
+}
+
+/* Goes through a push/pull. Without `merge` it only looks for what speaks against taking it.
+ * Returns NULL, or why it is refused. */
+static const char *sync_read(struct gossip *gossip, struct slice sync, bool merge)
+{
+    struct reader reader = reader_from(slice_from(sync.data + 1, sync.size - 1));
+    struct message head;
+    struct message node;
+
+    if (!message_read(&reader, &head)) {
+        return unreadable;
+    }
+    gossip->newcomer = merge && gossip->alive_count == 1;
+    gossip->strangers = 0;
+    for (uint32_t i = 0; i < head.nodes && message_read(&reader, &node); i++) {
+        node.node = node.name;
+        if (merge) {
+            sync_merge_node(gossip, &node);
+        } else if (head.join && node.state == STATE_ALIVE) {
+            const char *reason = gossip_refusal(gossip, &node);
+
+            if (reason != NULL) {
+                return reason;
+            }
+        }
+    }
+    gossip->newcomer = false;
+    const struct slice state = reader_bytes(&reader, head.user_state_bytes);
+    if (merge) {
+        gossip_state_merge(gossip, state, head.join);
+    }
+    return reader.failed ? unreadable : NULL;
+}
+
+/* --- the host's connections --- */
+
+static bool sync_is_join(struct slice sync)
+{
+    struct reader reader = reader_from(slice_from(sync.data + 1, sync.size - 1));
+    struct message head;
+
+    return message_read(&reader, &head) && head.join;
+}
+
+void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_address *from,
+                  struct slice request, struct buffer *answer)
+{
+    struct stream stream = {0};
+    struct message ping;
+
+    gossip->now_us = now_us;
+    gossip->counters.received++;
+    gossip_heard(gossip);
+    const char *reason = stream_read(gossip, request, &stream);
+    if (reason != NULL) {
+        gossip_refuse(gossip, SLICE_EMPTY, from, reason);
+    } else if (stream.message.data[0] == MESSAGE_PUSH_PULL) {
+        reason = sync_read(gossip, stream.message, false);
+        if (reason == NULL) {
+            /* The answer is what was known before, so that the asker hears what is said of it. */
+            sync_write(gossip, sync_is_join(stream.message), answer);
+            (void)sync_read(gossip, stream.message, true);
+        }
+    } else if (stream.message.data[0] == MESSAGE_PING) {
+        struct reader reader = reader_from(stream.message);
+
+        (void)reader_u8(&reader);
+        if (message_read(&reader, &ping) && slice_equal(ping.node, gossip->self->shown.name)) {
+            ping = (struct message){.seq_no = ping.seq_no};
+            stream_write_message(gossip, MESSAGE_ACK, &ping, answer);
+        }
+    } else {
+        reason = unreadable;
+    }
+    if (reason != NULL) {
+        const struct message error = {.error = slice_from_text(reason)};
+
+        gossip->counters.dropped++;
+        stream_write_message(gossip, MESSAGE_ERROR, &error, answer);
+    }
+    stream_deinit(&stream);
+}
+
+void gossip_join(struct gossip *gossip, struct buffer *request)
+{
+    sync_write(gossip, true, request);
+}
+
+/* Takes an answer that is no push/pull. Returns NULL, or why it is none that helps. */
+static const char *answer_read(struct gossip *gossip, struct slice answer, struct errmsg *err)
+{
+    struct reader reader = reader_from(answer);
+    const uint8_t type = reader_u8(&reader);
+    struct message read;
+
+    if (!message_read(&reader, &read)) {
+        return unreadable;
+    }
+    if (type == MESSAGE_ACK) {
+        gossip->probe.reached |= read.seq_no == gossip->probe.number;
+        gossip_reach_ack(gossip, read.seq_no);
+        return NULL;
+    }
+    (void)errmsg_set(err, 0, "%.*s", (int)read.error.size,
+                     read.error.size > 0 ? read.error.data : "");
+    return err->text;
+}
+
+bool gossip_answer(struct gossip *gossip, uint64_t now_us, struct slice answer, struct errmsg *err)
+{
+    struct stream stream = {0};
+    struct errmsg refusal;
+
+    gossip->now_us = now_us;
+    gossip->counters.received++;
+    gossip_heard(gossip);
+    const char *reason = stream_read(gossip, answer, &stream);
+    if (reason == NULL && stream.message.data[0] != MESSAGE_PUSH_PULL) {
+        reason = answer_read(gossip, stream.message, &refusal);
+    } else if (reason == NULL) {
+        reason = sync_read(gossip, stream.message, false);
+        if (reason == NULL) {
+            (void)sync_read(gossip, stream.message, true);
+            if (sync_is_join(stream.message)) {
+                gossip_intend(gossip, MESSAGE_JOIN, gossip->self, false);
+            }
+        }
+    }
+    if (reason != NULL) {
+        gossip->counters.dropped++;
+        (void)errmsg_set(err, 0, "%s", reason);
+    }
+    stream_deinit(&stream);
+    return reason == NULL;
+}
+
+/* --- regularly --- */
+
+void gossip_sync_soon(struct gossip *gossip, uint32_t within_ms)
+{
+    const uint64_t earliest_us = gossip->synced_us + (uint64_t)SYNC_AGAIN_MS * MS;
+    const uint64_t due_us = gossip->now_us + gossip_random(gossip, within_ms * (uint64_t)MS);
+
+    gossip_wake(gossip, TIMER_SYNC, earliest_us > due_us ? earliest_us : due_us);
+}
+
+void gossip_sync_missed(struct gossip *gossip)
+{
+    const uint64_t pause_ms = (uint64_t)SYNC_NODE_MS * gossip->alive_count + MISSED_MS;
+
+    if (gossip->now_us - gossip->synced_us > pause_ms * MS) {
+        gossip_sync_soon(gossip, (uint32_t)pause_ms);
+    }
+}
+
+void gossip_sync_tick(struct gossip *gossip)
+{
+    const double doublings = log2((double)gossip->alive_count / SYNC_SCALE_NODES);
+    const uint64_t intervals = doublings > 0 ? 1 + (uint64_t)ceil(doublings) : 1;
+    struct member *member;
+
+    if (gossip_member_pick(gossip, 1, NULL, &member) == 1) {
+        struct buffer request = {0};
+
+        sync_write(gossip, false, &request);
+        if (!request.failed) {
+            gossip->host.call(gossip->host.context, &member->shown.address, buffer_slice(&request));
+        }
+        buffer_deinit(&request);
+        gossip->synced_us = gossip->now_us;
+        gossip->came = 0;
+    }
+    gossip_wake(gossip, TIMER_SYNC, gossip->now_us + intervals * SYNC_MS * (uint64_t)MS);
+}

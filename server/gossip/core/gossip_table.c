@@ -1,0 +1,177 @@
+/* The members: found by name in a hash table, and held in random order in an array. */
+
+#include <assert.h>
+#include <stdlib.h>
+
+#include "server/gossip/core/gossip_internal.h"
+
+enum { BUCKETS_MIN = 16 };
+
+static struct member **bucket_of(const struct gossip *gossip, struct slice name)
+{
+    return &gossip->buckets[gossip_hash(name) & (gossip->bucket_count - 1)];
+}
+
+struct member *gossip_member_find(const struct gossip *gossip, struct slice name)
+{
+    if (gossip->bucket_count == 0) {
+        return NULL;
+    }
+    struct member *member = *bucket_of(gossip, name);
+    while (member != NULL && !slice_equal(member->shown.name, name)) {
+        member = member->next;
+    }
+    return member;
+}
+
+struct member *gossip_member_find_hash(const struct gossip *gossip, uint32_t hash)
+{
+    struct member *member = gossip->buckets[hash & (gossip->bucket_count - 1)];
+
+    while (member != NULL && (uint32_t)gossip_hash(member->shown.name) != hash) {
+        member = member->next;
+    }
+    return member;
+}
+
+bool gossip_member_is_at(const struct gossip *gossip, struct slice name,
+                         const struct gossip_address *address)
+{
+    const struct member *member = gossip_member_find(gossip, name);
+
+    return member != NULL && member->state <= STATE_SUSPECT &&
+           gossip_address_equal(&member->shown.address, address);
+}
+
+/* Makes room for one more member. */
+static bool table_grow(struct gossip *gossip)
+{
+    if (gossip->member_count < gossip->member_capacity) {
+        return true;
+    }
+    const size_t capacity =
+        gossip->member_capacity == 0 ? BUCKETS_MIN : 2 * gossip->member_capacity;
+    struct member **buckets = calloc(capacity, sizeof(struct member *));
+    struct member **members = realloc(gossip->members, capacity * sizeof(struct member *));
+    if (members != NULL) {
+        gossip->members = members;
+    }
+    if (buckets == NULL || members == NULL) {
+        free(buckets);
+        return false;
+    }
+    free(gossip->buckets);
+    gossip->buckets = buckets;
+    gossip->bucket_count = capacity;
+    gossip->member_capacity = capacity;
+    for (size_t i = 0; i < gossip->member_count; i++) {
+        struct member **bucket = bucket_of(gossip, members[i]->shown.name);
+
+        members[i]->next = *bucket;
+        *bucket = members[i];
+    }
+    return true;
+}
+
+static void members_swap(struct gossip *gossip, size_t a, size_t b)
+{
+    struct member *member = gossip->members[a];
+
+    gossip->members[a] = gossip->members[b];
+    gossip->members[b] = member;
+    gossip->members[a]->position = a;
+    member->position = b;
+}
+
+struct member *gossip_member_add(struct gossip *gossip, struct slice name)
+{
+    assert(gossip_member_find(gossip, name) == NULL);
+    if (name.size == 0 || name.size > GOSSIP_NAME_BYTES_MAX ||
+        gossip->member_count >= GOSSIP_MEMBERS_MAX || !table_grow(gossip)) {
+        return NULL;
+    }
+    struct member *member = calloc(1, sizeof(*member));
+    char *own_name = malloc(name.size);
+    if (member == NULL || own_name == NULL) {
+        free(member);
+        free(own_name);
+        return NULL;
+    }
+    memcpy(own_name, name.data, name.size);
+    member->shown.name = slice_from(own_name, name.size);
+    member->shown.changed_us = gossip->now_us;
+    member->state = STATE_UNKNOWN;
+    gossip->unknown_count++;
+
+    struct member **bucket = bucket_of(gossip, name);
+    member->next = *bucket;
+    *bucket = member;
+    member->position = gossip->member_count;
+    gossip->members[gossip->member_count++] = member;
+    /* At a random place, so that not all who hear of it at one time probe it at one time. */
+    members_swap(gossip, member->position, (size_t)gossip_random(gossip, gossip->member_count));
+    return member;
+}
+
+static void member_free(struct member *member)
+{
+    free((char *)(uintptr_t)member->shown.name.data);
+    free((char *)(uintptr_t)member->shown.meta.data);
+    free(member);
+}
+
+void gossip_member_remove(struct gossip *gossip, struct member *member)
+{
+    struct member **at = bucket_of(gossip, member->shown.name);
+
+    assert(member != gossip->self);
+    while (*at != member) {
+        at = &(*at)->next;
+    }
+    *at = member->next;
+    members_swap(gossip, member->position, gossip->member_count - 1);
+    gossip->member_count--;
+    gossip->unknown_count -= member->state == STATE_UNKNOWN;
+    gossip->failed_count -= member->shown.status == GOSSIP_FAILED;
+    gossip_queue_drop(gossip, member->news);
+    if (gossip->probe.target == member) {
+        gossip->probe.target = NULL;
+    }
+    member_free(member);
+}
+
+size_t gossip_member_pick(struct gossip *gossip, size_t wanted, const struct member *except,
+                          struct member **out)
+{
+    size_t count = 0;
+
+    /* Enough tries to find all in a small pool; nobody goes through a big one. */
+    for (size_t i = 0; i < 3 * gossip->member_count && count < wanted; i++) {
+        struct member *member = gossip->members[gossip_random(gossip, gossip->member_count)];
+        bool fits = member != gossip->self && member != except && member->state <= STATE_SUSPECT;
+
+        for (size_t k = 0; k < count; k++) {
+            fits = fits && out[k] != member;
+        }
+        if (fits) {
+            out[count++] = member;
+        }
+    }
+    return count;
+}
+
+void gossip_member_shuffle(struct gossip *gossip)
+{
+    for (size_t i = gossip->member_count; i > 1; i--) {
+        members_swap(gossip, i - 1, (size_t)gossip_random(gossip, i));
+    }
+}
+
+void gossip_table_deinit(struct gossip *gossip)
+{
+    for (size_t i = 0; i < gossip->member_count; i++) {
+        member_free(gossip->members[i]);
+    }
+    free(gossip->members);
+    free(gossip->buckets);
+}

@@ -5,8 +5,7 @@
 #include "server/agent/agent.h"
 #include "server/cli/cli.h"
 #include "server/config/config.h"
-#include "server/role/client.h"
-#include "server/role/server.h"
+#include "server/role/role.h"
 
 static void cli_agent_usage(FILE *out)
 {

@@ -1,9 +1,9 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "server/base/version.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
-#include "server/role/server.h"
 
 int cli_version(const struct cli_call *call)
 {

@@ -33,7 +33,7 @@ enum {
     UPSTREAM_SEND_BYTES_MAX = 128 * 1024, /* unsent, of an open-ended request: then it waits */
 };
 
-struct server {
+struct upstream_peer {
     struct uuid id;
     char name[256];
     char address[64];
@@ -85,7 +85,7 @@ struct upstream {
     struct upstream_options options;
     struct trunks trunks;
     struct buffer hello;
-    struct server servers[UPSTREAM_SERVERS_MAX];
+    struct upstream_peer servers[UPSTREAM_SERVERS_MAX];
     size_t server_count;
     LIST_HEAD(, line) lines;
     struct line *line; /* the one for new requests; NULL: none is up */
@@ -106,7 +106,7 @@ static void upstream_look(struct upstream *upstream, uint64_t after_ms);
 
 /* --- servers --- */
 
-static struct server *upstream_find(struct upstream *upstream, const struct uuid *id)
+static struct upstream_peer *upstream_find(struct upstream *upstream, const struct uuid *id)
 {
     for (size_t i = 0; i < upstream->server_count; i++) {
         if (uuid_equal(&upstream->servers[i].id, id)) {
@@ -135,13 +135,13 @@ static uint32_t upstream_random(uint32_t below)
 }
 
 /* Any of those that may be tried now, but for the one that is in use. NULL: there is none. */
-static struct server *upstream_choose(struct upstream *upstream, uint64_t now_ms)
+static struct upstream_peer *upstream_choose(struct upstream *upstream, uint64_t now_ms)
 {
-    struct server *chosen = NULL;
+    struct upstream_peer *chosen = NULL;
     uint32_t count = 0;
 
     for (size_t i = 0; i < upstream->server_count; i++) {
-        struct server *server = &upstream->servers[i];
+        struct upstream_peer *server = &upstream->servers[i];
         const struct line *line;
         bool dialled = false;
 
@@ -159,7 +159,7 @@ static struct server *upstream_choose(struct upstream *upstream, uint64_t now_ms
     return chosen;
 }
 
-static void server_failed(struct server *server, uint64_t now_ms)
+static void server_failed(struct upstream_peer *server, uint64_t now_ms)
 {
     server->retry_ms = now_ms + server->pause_ms;
     server->pause_ms =
@@ -191,7 +191,7 @@ static void line_on_up(struct trunk *trunk)
 {
     struct line *line = trunk_host(trunk);
     struct upstream *upstream = line->upstream;
-    struct server *server = upstream_find(upstream, &line->server);
+    struct upstream_peer *server = upstream_find(upstream, &line->server);
     struct upstream_exchange *exchange;
 
     assert(server != NULL); /* upstream_set_servers ends the lines of others. */
@@ -217,7 +217,7 @@ static void line_on_go_away(struct trunk *trunk, uint32_t reason)
 {
     struct line *line = trunk_host(trunk);
     struct upstream *upstream = line->upstream;
-    struct server *server = upstream_find(upstream, &line->server);
+    struct upstream_peer *server = upstream_find(upstream, &line->server);
     const uint64_t now_ms = uv_now(upstream->options.loop);
 
     if (upstream->line == line) {
@@ -244,7 +244,7 @@ static void line_on_down(struct trunk *trunk, const char *reason)
 {
     struct line *line = trunk_host(trunk);
     struct upstream *upstream = line->upstream;
-    struct server *server = upstream_find(upstream, &line->server);
+    struct upstream_peer *server = upstream_find(upstream, &line->server);
 
     if (server != NULL) {
         server_failed(server, uv_now(upstream->options.loop));
@@ -266,7 +266,8 @@ static const struct trunk_handlers line_handlers = {
     .on_down = line_on_down,
 };
 
-static void upstream_dial(struct upstream *upstream, const struct server *server, bool preferred)
+static void upstream_dial(struct upstream *upstream, const struct upstream_peer *server,
+                          bool preferred)
 {
     struct line *line = calloc(1, sizeof(*line));
 
@@ -402,7 +403,7 @@ static void exchange_judge(struct upstream_exchange *exchange, struct slice answ
 {
     static const struct slice text = SLICE_LITERAL("\r\n\r\nNo cluster leader");
     struct upstream *upstream = exchange->upstream;
-    struct server *server = upstream_find(upstream, &exchange->server);
+    struct upstream_peer *server = upstream_find(upstream, &exchange->server);
 
     if (slice_starts_with(answer, SLICE_LITERAL("HTTP/1.1 500")) && server != NULL &&
         upstream->server_count > 1 && upstream->line != NULL &&
@@ -656,7 +657,7 @@ static void upstream_on_timer(uv_timer_t *timer)
     upstream_give_up(upstream, now_ms);
     const bool others = upstream_end_old(upstream);
     const bool rebalances = upstream->line != NULL && now_ms >= upstream->rebalance_ms;
-    struct server *server = NULL;
+    struct upstream_peer *server = NULL;
 
     if (rebalances) {
         upstream->rebalance_ms = now_ms + UPSTREAM_REBALANCE_MS;
@@ -894,14 +895,14 @@ void upstream_free(struct upstream *upstream)
 void upstream_set_servers(struct upstream *upstream, const struct upstream_server *servers,
                           size_t count)
 {
-    struct server old[UPSTREAM_SERVERS_MAX];
+    struct upstream_peer old[UPSTREAM_SERVERS_MAX];
     const size_t old_count = upstream->server_count;
     struct line *next;
 
     memcpy(old, upstream->servers, sizeof(old));
     upstream->server_count = 0;
     for (size_t i = 0; i < count && upstream->server_count < UPSTREAM_SERVERS_MAX; i++) {
-        struct server *server = &upstream->servers[upstream->server_count];
+        struct upstream_peer *server = &upstream->servers[upstream->server_count];
 
         memset(server, 0, sizeof(*server));
         server->id = servers[i].id;
@@ -922,7 +923,7 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
     }
     for (struct line *line = LIST_FIRST(&upstream->lines); line != NULL; line = next) {
         next = LIST_NEXT(line, entry);
-        const struct server *server = upstream_find(upstream, &line->server);
+        const struct upstream_peer *server = upstream_find(upstream, &line->server);
 
         if (server == NULL) {
             line_end(upstream, line);

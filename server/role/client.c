@@ -1,4 +1,4 @@
-#include "server/role/client.h"
+#include "server/role/role.h"
 
 #include <inttypes.h>
 #include <stdio.h>

@@ -1,4 +1,5 @@
 #include "server/role/server.h"
+#include "server/role/role.h"
 
 #include <stddef.h>
 #include <stdio.h>

@@ -41,8 +41,4 @@ struct server {
 /* Serves Consul's agents from now on, through the HTTP server. */
 void server_rpc_start(struct server *server);
 
-/* Runs a server until SIGTERM or SIGINT; takes `config`; returns the exit status (Consul's: 0 when
- * it was told to leave, leave_on_terminate, else 1). */
-int server_run(struct config *config);
-
 #endif

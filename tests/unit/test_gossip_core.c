@@ -423,7 +423,7 @@ static void test_a_silent_member_is_suspected_then_dead(void **state)
     story_init(&story);
     hear_alive(&story, "a", 2, 1, "dc1", "id-a");
     forget(&story);
-    const struct member *a = gossip_member_find(story.core, SLICE_LITERAL("a"));
+    const struct gossip_peer *a = gossip_member_find(story.core, SLICE_LITERAL("a"));
     for (int i = 0; i < 200 && a->state == STATE_ALIVE; i++) {
         elapse(&story, 10);
     }
@@ -841,7 +841,7 @@ static void test_coordinates_learn_the_distance(void **state)
     story_init(&story);
     hear_alive(&story, "a", 2, 1, "dc1", "id-a");
     gossip_coordinate_init(&other);
-    struct member *a = gossip_member_find(story.core, SLICE_LITERAL("a"));
+    struct gossip_peer *a = gossip_member_find(story.core, SLICE_LITERAL("a"));
     for (int i = 0; i < 200; i++) {
         gossip_coordinate_learn(story.core, a, &other, 10 * MS);
     }

@@ -45,7 +45,8 @@ void gossip_wake(struct gossip *gossip, enum timer timer, uint64_t due_us)
     }
 }
 
-void gossip_tell(struct gossip *gossip, enum gossip_event_type type, const struct member *member)
+void gossip_tell(struct gossip *gossip, enum gossip_event_type type,
+                 const struct gossip_peer *member)
 {
     const struct gossip_event event = {.type = type,
                                        .member = member == NULL ? NULL : &member->shown};
@@ -285,7 +286,7 @@ size_t gossip_alive(const struct gossip *gossip)
 
 const struct gossip_member *gossip_find(const struct gossip *gossip, struct slice name)
 {
-    const struct member *member = gossip_member_find(gossip, name);
+    const struct gossip_peer *member = gossip_member_find(gossip, name);
 
     return member == NULL || member->state == STATE_UNKNOWN ? NULL : &member->shown;
 }

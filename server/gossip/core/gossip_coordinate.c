@@ -120,7 +120,7 @@ static void move(struct gossip *gossip, struct gossip_coordinate *own,
 }
 
 /* The middle one of the last three, so that one late ack says nothing. */
-static double round_trip_filter(struct member *member, uint64_t round_trip_us)
+static double round_trip_filter(struct gossip_peer *member, uint64_t round_trip_us)
 {
     uint32_t *last = member->round_trips_us;
 
@@ -135,7 +135,7 @@ static double round_trip_filter(struct member *member, uint64_t round_trip_us)
     return (double)(c < low ? low : c > high ? high : c) / SECOND;
 }
 
-void gossip_coordinate_learn(struct gossip *gossip, struct member *member,
+void gossip_coordinate_learn(struct gossip *gossip, struct gossip_peer *member,
                              const struct gossip_coordinate *other, uint64_t round_trip_us)
 {
     static const struct gossip_coordinate origin = {0};

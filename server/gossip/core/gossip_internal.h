@@ -57,9 +57,9 @@ struct suspicion {
     uint64_t accusers[1 + CONFIRMATIONS_MAX];
 };
 
-struct member {
+struct gossip_peer {
     struct gossip_member shown; /* owns name and tags */
-    struct member *next;        /* in its bucket */
+    struct gossip_peer *next;   /* in its bucket */
     size_t position;            /* in gossip->members */
     enum state state;
     uint64_t ltime;         /* of the newest intent about it */
@@ -106,7 +106,7 @@ struct recents {
 /* --- the rest --- */
 
 struct probe {
-    struct member *target; /* NULL: none under way */
+    struct gossip_peer *target; /* NULL: none under way */
     uint32_t number;
     uint64_t sent_us;
     bool helped;  /* others and TCP have been asked */
@@ -161,11 +161,11 @@ struct gossip {
     uint64_t due_us[TIMERS];
     struct gossip_counters counters;
 
-    struct member *self;
-    struct member **members; /* in random order: it is the order of the probes */
+    struct gossip_peer *self;
+    struct gossip_peer **members; /* in random order: it is the order of the probes */
     size_t member_count;
     size_t member_capacity;
-    struct member **buckets; /* a power of two, 0 at first */
+    struct gossip_peer **buckets; /* a power of two, 0 at first */
     size_t bucket_count;
     size_t alive_count; /* alive or suspect, this one included: all sums use it */
     size_t failed_count;
@@ -217,7 +217,8 @@ struct gossip {
 /* gossip.c */
 uint64_t gossip_random(struct gossip *gossip, uint64_t below);              /* 0 to below - 1 */
 void gossip_wake(struct gossip *gossip, enum timer timer, uint64_t due_us); /* then or before */
-void gossip_tell(struct gossip *gossip, enum gossip_event_type type, const struct member *member);
+void gossip_tell(struct gossip *gossip, enum gossip_event_type type,
+                 const struct gossip_peer *member);
 uint64_t gossip_hash(struct slice text);
 bool gossip_address_from(struct slice ip, uint32_t port, struct gossip_address *out);
 struct slice gossip_address_ip(const struct gossip_address *address);
@@ -236,18 +237,18 @@ bool gossip_unwrap(struct slice message, size_t bytes_max, struct buffer *inflat
                    struct slice *out);
 
 /* gossip_table.c */
-struct member *gossip_member_find(const struct gossip *gossip, struct slice name);
+struct gossip_peer *gossip_member_find(const struct gossip *gossip, struct slice name);
 /* By the lower half of the hash of its name. */
-struct member *gossip_member_find_hash(const struct gossip *gossip, uint32_t hash);
+struct gossip_peer *gossip_member_find_hash(const struct gossip *gossip, uint32_t hash);
 /* Whether that member lives there, as far as is known. */
 bool gossip_member_is_at(const struct gossip *gossip, struct slice name,
                          const struct gossip_address *address);
 /* Adds an unknown one. NULL: no memory, or the name does not do. */
-struct member *gossip_member_add(struct gossip *gossip, struct slice name);
-void gossip_member_remove(struct gossip *gossip, struct member *member);
+struct gossip_peer *gossip_member_add(struct gossip *gossip, struct slice name);
+void gossip_member_remove(struct gossip *gossip, struct gossip_peer *member);
 /* Up to `wanted` random members that are alive or suspect; never this one nor `except`. */
-size_t gossip_member_pick(struct gossip *gossip, size_t wanted, const struct member *except,
-                          struct member **out);
+size_t gossip_member_pick(struct gossip *gossip, size_t wanted, const struct gossip_peer *except,
+                          struct gossip_peer **out);
 void gossip_member_shuffle(struct gossip *gossip);
 void gossip_table_deinit(struct gossip *gossip);
 
@@ -269,8 +270,8 @@ void gossip_queue_clear(struct gossip *gossip);
 void gossip_ask(struct gossip *gossip, const struct message *about, const struct gossip_address *to,
                 uint32_t number);
 /* Pings a member, and says what all hold against it. */
-void gossip_ask_member(struct gossip *gossip, const struct member *member, uint32_t number);
-void gossip_ask_stream(struct gossip *gossip, const struct member *member, uint32_t number);
+void gossip_ask_member(struct gossip *gossip, const struct gossip_peer *member, uint32_t number);
+void gossip_ask_stream(struct gossip *gossip, const struct gossip_peer *member, uint32_t number);
 void gossip_probe_tick(struct gossip *gossip);
 void gossip_relay_tick(struct gossip *gossip);
 void gossip_hear_ping(struct gossip *gossip, const struct gossip_address *from,
@@ -282,7 +283,7 @@ void gossip_hear_nack(struct gossip *gossip, const struct message *nack);
 
 /* gossip_reach.c */
 /* To be called when it may have come under doubt, or out of it. */
-void gossip_observe(struct gossip *gossip, struct member *member);
+void gossip_observe(struct gossip *gossip, struct gossip_peer *member);
 void gossip_observe_tick(struct gossip *gossip);
 /* An ack that answers none of the regular probes. */
 void gossip_reach_ack(struct gossip *gossip, uint32_t number);
@@ -294,22 +295,22 @@ void gossip_seek_tick(struct gossip *gossip);
 void gossip_heard(struct gossip *gossip);
 bool gossip_is_alone(const struct gossip *gossip);
 /* Whether this member alone called it dead, while it was cut off: others know better. */
-bool gossip_is_mistaken(const struct gossip *gossip, const struct member *member);
+bool gossip_is_mistaken(const struct gossip *gossip, const struct gossip_peer *member);
 
 /* gossip_state.c */
 /* All that an `alive` and its like say of a member; borrows from it. */
-struct message gossip_message_about(const struct member *member);
+struct message gossip_message_about(const struct gossip_peer *member);
 void gossip_refuse(struct gossip *gossip, struct slice name, const struct gossip_address *address,
                    const char *reason);
 /* Why whoever an `alive` speaks of does not belong here, and tells it; NULL: it does. */
 const char *gossip_refusal(struct gossip *gossip, const struct message *alive);
 void gossip_hear_alive(struct gossip *gossip, const struct message *alive);
 /* What this member held against it was wrong: nobody else needs to know. */
-void gossip_member_revive(struct gossip *gossip, struct member *member);
+void gossip_member_revive(struct gossip *gossip, struct gossip_peer *member);
 void gossip_hear_suspect(struct gossip *gossip, const struct message *suspect);
 void gossip_hear_dead(struct gossip *gossip, const struct message *dead);
 void gossip_announce(struct gossip *gossip);
-void gossip_member_become(struct gossip *gossip, struct member *member, enum state state,
+void gossip_member_become(struct gossip *gossip, struct gossip_peer *member, enum state state,
                           enum gossip_status status);
 void gossip_health_change(struct gossip *gossip, int change);
 void gossip_suspicion_tick(struct gossip *gossip);
@@ -329,7 +330,7 @@ void gossip_sync_missed(struct gossip *gossip);
 /* gossip_serf.c */
 void gossip_hear_serf(struct gossip *gossip, struct slice message);
 /* Tells all that `member` joins (MESSAGE_JOIN) or leaves. */
-void gossip_intend(struct gossip *gossip, enum message_type type, struct member *member,
+void gossip_intend(struct gossip *gossip, enum message_type type, struct gossip_peer *member,
                    bool prune);
 void gossip_state_write(const struct gossip *gossip, struct buffer *out);
 void gossip_state_merge(struct gossip *gossip, struct slice state, bool join);
@@ -353,7 +354,7 @@ void gossip_coordinate_init(struct gossip_coordinate *coordinate);
 void gossip_coordinate_write(const struct gossip_coordinate *coordinate, struct buffer *out);
 bool gossip_coordinate_read(struct slice payload, struct gossip_coordinate *out);
 /* Learns from an ack of `member` that took `round_trip_us`. */
-void gossip_coordinate_learn(struct gossip *gossip, struct member *member,
+void gossip_coordinate_learn(struct gossip *gossip, struct gossip_peer *member,
                              const struct gossip_coordinate *other, uint64_t round_trip_us);
 
 #endif

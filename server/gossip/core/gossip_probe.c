@@ -40,7 +40,7 @@ static void put_suspicion(struct gossip *gossip, const struct message *about)
 
 /* Puts into a datagram for a member what is held against it, so that it denies it at once
  * (Lifeguard 4.3): that it is dead, or about to leave. */
-static void put_doubts(struct gossip *gossip, const struct member *member)
+static void put_doubts(struct gossip *gossip, const struct gossip_peer *member)
 {
     const struct message about = gossip_message_about(member);
     const struct message leave = {.node = member->shown.name, .ltime = member->ltime};
@@ -63,7 +63,7 @@ void gossip_ask(struct gossip *gossip, const struct message *about, const struct
     gossip_send(gossip, to, false);
 }
 
-void gossip_ask_member(struct gossip *gossip, const struct member *member, uint32_t number)
+void gossip_ask_member(struct gossip *gossip, const struct gossip_peer *member, uint32_t number)
 {
     const struct message ping = ping_of(gossip, member->shown.name, number);
 
@@ -73,7 +73,7 @@ void gossip_ask_member(struct gossip *gossip, const struct member *member, uint3
     gossip_send(gossip, &member->shown.address, member->state == STATE_ALIVE);
 }
 
-void gossip_ask_stream(struct gossip *gossip, const struct member *member, uint32_t number)
+void gossip_ask_stream(struct gossip *gossip, const struct gossip_peer *member, uint32_t number)
 {
     const struct message ping = ping_of(gossip, member->shown.name, number);
 
@@ -83,14 +83,14 @@ void gossip_ask_stream(struct gossip *gossip, const struct member *member, uint3
 /* --- our own probes --- */
 
 /* The next one in the list; a new round has another order. NULL: there is nobody. */
-static struct member *probe_choose(struct gossip *gossip)
+static struct gossip_peer *probe_choose(struct gossip *gossip)
 {
     for (size_t i = 0; i < gossip->member_count; i++) {
         if (gossip->probe_next >= gossip->member_count) {
             gossip->probe_next = 0;
             gossip_member_shuffle(gossip);
         }
-        struct member *member = gossip->members[gossip->probe_next++];
+        struct gossip_peer *member = gossip->members[gossip->probe_next++];
         if (member != gossip->self && member->state <= STATE_SUSPECT) {
             return member;
         }
@@ -100,7 +100,7 @@ static struct member *probe_choose(struct gossip *gossip)
 
 static void probe_begin(struct gossip *gossip)
 {
-    struct member *target = probe_choose(gossip);
+    struct gossip_peer *target = probe_choose(gossip);
 
     gossip->probe = (struct probe){.target = target, .sent_us = gossip->now_us};
     if (target == NULL) {
@@ -120,7 +120,7 @@ static void probe_ask_others(struct gossip *gossip)
     struct probe *probe = &gossip->probe;
     const struct gossip_address *address = &probe->target->shown.address;
     struct message ping = ping_of(gossip, probe->target->shown.name, probe->number);
-    struct member *helpers[HELPERS];
+    struct gossip_peer *helpers[HELPERS];
     const size_t count = gossip_member_pick(gossip, HELPERS, probe->target, helpers);
 
     probe->helped = true;
@@ -219,7 +219,7 @@ void gossip_hear_ping(struct gossip *gossip, const struct gossip_address *from,
                       const struct message *ping)
 {
     const struct gossip_address source = source_of(ping, from);
-    const struct member *asker = gossip_member_find(gossip, ping->source_node);
+    const struct gossip_peer *asker = gossip_member_find(gossip, ping->source_node);
     struct buffer coordinate = {0};
 
     if (ping->node.size > 0 && !slice_equal(ping->node, gossip->self->shown.name)) {

@@ -48,7 +48,7 @@ static bool is_asked(const struct gossip *gossip, struct slice filters)
 
 static void answer_conflict(const struct gossip *gossip, struct slice name, struct buffer *out)
 {
-    const struct member *member = gossip_member_find(gossip, name);
+    const struct gossip_peer *member = gossip_member_find(gossip, name);
 
     if (member == NULL || member->state == STATE_UNKNOWN) {
         buffer_append_char(out, MESSAGE_MEMBER - MESSAGE_SERF);
@@ -158,7 +158,7 @@ static void answer(struct gossip *gossip, const struct message *query, struct bu
 static void respond_by_others(struct gossip *gossip, const struct message *query,
                               const struct gossip_address *asker, const struct message *response)
 {
-    struct member *helpers[RELAY_FACTOR_MAX];
+    struct gossip_peer *helpers[RELAY_FACTOR_MAX];
     struct buffer address = {0};
     struct buffer relay = {0};
     msgpack_packer packer = pack_into(&address);
@@ -232,7 +232,7 @@ void gossip_hear_query(struct gossip *gossip, const struct message *query)
 
 /* A response may come several times, passed on by others. A bit for each of the last queries says
  * that it was here. */
-static bool is_first_response(struct member *member, uint64_t ltime)
+static bool is_first_response(struct gossip_peer *member, uint64_t ltime)
 {
     if (ltime > member->response_ltime) {
         const uint64_t later = ltime - member->response_ltime;
@@ -250,7 +250,7 @@ static bool is_first_response(struct member *member, uint64_t ltime)
 
 void gossip_hear_response(struct gossip *gossip, const struct message *response)
 {
-    struct member *member = gossip_member_find(gossip, response->from);
+    struct gossip_peer *member = gossip_member_find(gossip, response->from);
 
     if (response->id == query_id(gossip, response->ltime) && (response->flags & FLAG_ACK) == 0 &&
         member != NULL && is_first_response(member, response->ltime)) {
@@ -264,7 +264,7 @@ void gossip_hear_response(struct gossip *gossip, const struct message *response)
 
 void gossip_hear_relay(struct gossip *gossip, const struct message *relay, struct slice message)
 {
-    const struct member *target = gossip_member_find(gossip, relay->dest_name);
+    const struct gossip_peer *target = gossip_member_find(gossip, relay->dest_name);
 
     /* Only to members, and only what fits a datagram: nobody else's address can be made a target.
      */

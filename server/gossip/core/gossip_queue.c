@@ -163,7 +163,7 @@ void gossip_queue_fill(struct gossip *gossip)
 
 void gossip_queue_tick(struct gossip *gossip)
 {
-    struct member *chosen[NODES_MAX];
+    struct gossip_peer *chosen[NODES_MAX];
     const size_t wanted = gossip->timing.gossip_nodes;
     const size_t count =
         gossip_member_pick(gossip, wanted < NODES_MAX ? wanted : NODES_MAX, NULL, chosen);

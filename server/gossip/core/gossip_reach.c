@@ -21,19 +21,19 @@ enum {
 
 /* Pings of this kind have the same number as long as the member has its name: so its answers are
  * known without a list of questions. */
-static uint32_t reach_number(const struct gossip *gossip, const struct member *member)
+static uint32_t reach_number(const struct gossip *gossip, const struct gossip_peer *member)
 {
     return (uint32_t)gossip_hash(member->shown.name) ^ (uint32_t)gossip->query_salt;
 }
 
 /* --- this member's own view --- */
 
-static bool is_doubted(const struct member *member)
+static bool is_doubted(const struct gossip_peer *member)
 {
     return member->state == STATE_SUSPECT || member->shown.status == GOSSIP_FAILED;
 }
 
-static void observe_set(struct gossip *gossip, struct member *member, bool silent)
+static void observe_set(struct gossip *gossip, struct gossip_peer *member, bool silent)
 {
     if (member->shown.silent != silent) {
         member->shown.silent = silent;
@@ -41,7 +41,7 @@ static void observe_set(struct gossip *gossip, struct member *member, bool silen
     }
 }
 
-void gossip_observe(struct gossip *gossip, struct member *member)
+void gossip_observe(struct gossip *gossip, struct gossip_peer *member)
 {
     if (member->shown.status == GOSSIP_FAILED) {
         gossip_wake(gossip, TIMER_RECONNECT, gossip->now_us + (uint64_t)FAILED_PING_MS * MS);
@@ -62,7 +62,7 @@ void gossip_observe(struct gossip *gossip, struct member *member)
 }
 
 /* How long to wait until the next question: the longer it is silent, the longer. */
-static uint64_t observe_pause_us(const struct gossip *gossip, const struct member *member)
+static uint64_t observe_pause_us(const struct gossip *gossip, const struct gossip_peer *member)
 {
     const uint64_t pause_us = (gossip->now_us - member->answered_us) / ASK_AGE_SHARE;
 
@@ -72,7 +72,7 @@ static uint64_t observe_pause_us(const struct gossip *gossip, const struct membe
     return pause_us < (uint64_t)ASK_MS_MAX * MS ? pause_us : (uint64_t)ASK_MS_MAX * MS;
 }
 
-static void observe_ask(struct gossip *gossip, struct member *member)
+static void observe_ask(struct gossip *gossip, struct gossip_peer *member)
 {
     const uint32_t number = reach_number(gossip, member);
 
@@ -90,7 +90,7 @@ void gossip_observe_tick(struct gossip *gossip)
     size_t asks = 0;
 
     for (size_t i = 0; i < gossip->member_count; i++) {
-        struct member *member = gossip->members[i];
+        struct gossip_peer *member = gossip->members[i];
 
         if (member->ask_us == 0) {
             continue;
@@ -124,7 +124,7 @@ void gossip_reconnect_tick(struct gossip *gossip)
     }
     const size_t start = (size_t)gossip_random(gossip, gossip->member_count);
     for (size_t i = 0; i < gossip->member_count; i++) {
-        struct member *member = gossip->members[(start + i) % gossip->member_count];
+        struct gossip_peer *member = gossip->members[(start + i) % gossip->member_count];
 
         if (member->shown.status == GOSSIP_FAILED) {
             gossip_ask_member(gossip, member, reach_number(gossip, member));
@@ -140,7 +140,7 @@ bool gossip_is_alone(const struct gossip *gossip)
     return gossip->now_us - gossip->heard_us > (uint64_t)ALONE_MS * MS;
 }
 
-bool gossip_is_mistaken(const struct gossip *gossip, const struct member *member)
+bool gossip_is_mistaken(const struct gossip *gossip, const struct gossip_peer *member)
 {
     return member->shown.status == GOSSIP_FAILED && member->doubtful &&
            (gossip_is_alone(gossip) ||
@@ -161,7 +161,7 @@ void gossip_seek_tick(struct gossip *gossip)
         return;
     }
     for (size_t i = 0; i < 3 * gossip->member_count && asks < SEEK_ASKS; i++) {
-        struct member *member = gossip->members[gossip_random(gossip, gossip->member_count)];
+        struct gossip_peer *member = gossip->members[gossip_random(gossip, gossip->member_count)];
 
         if (member != gossip->self && member->state <= STATE_DEAD) {
             gossip_ask_member(gossip, member, reach_number(gossip, member));
@@ -185,7 +185,7 @@ void gossip_heard(struct gossip *gossip)
     gossip->returned_us = gossip->now_us;
     /* Whom it suspected meanwhile it must ask once more. */
     for (size_t i = 0; i < gossip->member_count; i++) {
-        struct member *member = gossip->members[i];
+        struct gossip_peer *member = gossip->members[i];
 
         if (member->state == STATE_SUSPECT && member->suspicion.start_us > before_us) {
             gossip_member_revive(gossip, member);
@@ -196,7 +196,8 @@ void gossip_heard(struct gossip *gossip)
 
 void gossip_reach_ack(struct gossip *gossip, uint32_t number)
 {
-    struct member *member = gossip_member_find_hash(gossip, number ^ (uint32_t)gossip->query_salt);
+    struct gossip_peer *member =
+        gossip_member_find_hash(gossip, number ^ (uint32_t)gossip->query_salt);
 
     if (member == NULL) {
         return;

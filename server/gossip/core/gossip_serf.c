@@ -33,7 +33,7 @@ bool gossip_clock_see(uint64_t *clock, uint64_t ltime)
 /* --- intents --- */
 
 /* What a newer intent to leave makes of a member that is not this one. */
-static void member_leaves(struct gossip *gossip, struct member *member, bool prune)
+static void member_leaves(struct gossip *gossip, struct gossip_peer *member, bool prune)
 {
     member->prune |= prune;
     if (member->shown.status == GOSSIP_FAILED) {
@@ -53,7 +53,7 @@ static void member_leaves(struct gossip *gossip, struct member *member, bool pru
 /* Returns whether it was news. */
 static bool hear_intent(struct gossip *gossip, enum message_type type, const struct message *intent)
 {
-    struct member *member = gossip_member_find(gossip, intent->node);
+    struct gossip_peer *member = gossip_member_find(gossip, intent->node);
 
     if (!gossip_clock_see(&gossip->clock, intent->ltime)) {
         return false;
@@ -87,7 +87,8 @@ static bool hear_intent(struct gossip *gossip, enum message_type type, const str
     return true;
 }
 
-void gossip_intend(struct gossip *gossip, enum message_type type, struct member *member, bool prune)
+void gossip_intend(struct gossip *gossip, enum message_type type, struct gossip_peer *member,
+                   bool prune)
 {
     /* In a push/pull, Serf adds one to the time of a departure: joining must be newer still. */
     const uint64_t ltime = gossip->clock + (type == MESSAGE_JOIN);
@@ -108,7 +109,7 @@ void gossip_intend(struct gossip *gossip, enum message_type type, struct member 
 
 bool gossip_force_leave(struct gossip *gossip, uint64_t now_us, struct slice name, bool prune)
 {
-    struct member *member = gossip_member_find(gossip, name);
+    struct gossip_peer *member = gossip_member_find(gossip, name);
 
     gossip->now_us = now_us;
     if (member == NULL || member == gossip->self || member->state == STATE_UNKNOWN) {
@@ -160,7 +161,7 @@ void gossip_leave_tick(struct gossip *gossip)
 
 /* --- forgetting --- */
 
-static bool is_forgotten(const struct gossip *gossip, const struct member *member)
+static bool is_forgotten(const struct gossip *gossip, const struct gossip_peer *member)
 {
     const uint64_t age_us = gossip->now_us - member->shown.changed_us;
 
@@ -179,7 +180,7 @@ static bool is_forgotten(const struct gossip *gossip, const struct member *membe
 void gossip_reap_tick(struct gossip *gossip)
 {
     for (size_t i = gossip->member_count; i > 0; i--) {
-        struct member *member = gossip->members[i - 1];
+        struct gossip_peer *member = gossip->members[i - 1];
 
         if (is_forgotten(gossip, member)) {
             if (member->state != STATE_UNKNOWN) {
@@ -311,7 +312,7 @@ static size_t told_count(const struct gossip *gossip, bool left)
     size_t count = 0;
 
     for (size_t i = 0; i < gossip->member_count; i++) {
-        const struct member *member = gossip->members[i];
+        const struct gossip_peer *member = gossip->members[i];
 
         count += member->state != STATE_UNKNOWN && (!left || member->shown.status == GOSSIP_LEFT);
     }
@@ -326,7 +327,7 @@ static void write_status_ltimes(const struct gossip *gossip, struct buffer *out)
 
     msgpack_pack_map(&packer, told_count(gossip, false));
     for (size_t i = 0; i < gossip->member_count; i++) {
-        const struct member *member = gossip->members[i];
+        const struct gossip_peer *member = gossip->members[i];
         const bool leaving = member == gossip->self ? gossip->leave != LEAVE_NONE
                                                     : member->shown.status == GOSSIP_LEAVING;
 
@@ -397,7 +398,7 @@ static void merge_intents(struct gossip *gossip, const struct message *state)
 
     gossip->syncs++;
     for (uint64_t i = 0; i < count && !left.failed; i++) {
-        struct member *member = gossip_member_find(gossip, pack_read_raw(&left));
+        struct gossip_peer *member = gossip_member_find(gossip, pack_read_raw(&left));
 
         if (member != NULL) {
             member->left_in_sync = gossip->syncs;
@@ -406,7 +407,7 @@ static void merge_intents(struct gossip *gossip, const struct message *state)
     count = pack_read_head(&ltimes, PACK_MAP);
     for (uint64_t i = 0; i < count && !ltimes.failed; i++) {
         struct message intent = {.node = pack_read_raw(&ltimes)};
-        struct member *member = gossip_member_find(gossip, intent.node);
+        struct gossip_peer *member = gossip_member_find(gossip, intent.node);
         struct pack_value ltime;
 
         if (!pack_read(&ltimes, &ltime) || ltime.kind != PACK_NUMBER || member == NULL) {

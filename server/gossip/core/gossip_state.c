@@ -26,7 +26,7 @@ void gossip_health_change(struct gossip *gossip, int change)
     gossip->health = health < 0 ? 0 : health > HEALTH_MAX ? HEALTH_MAX : (uint32_t)health;
 }
 
-void gossip_member_become(struct gossip *gossip, struct member *member, enum state state,
+void gossip_member_become(struct gossip *gossip, struct gossip_peer *member, enum state state,
                           enum gossip_status status)
 {
     const bool lives = state <= STATE_SUSPECT;
@@ -44,7 +44,7 @@ void gossip_member_become(struct gossip *gossip, struct member *member, enum sta
     gossip_observe(gossip, member);
 }
 
-struct message gossip_message_about(const struct member *member)
+struct message gossip_message_about(const struct gossip_peer *member)
 {
     const struct gossip_member *shown = &member->shown;
 
@@ -139,7 +139,7 @@ void gossip_refuse(struct gossip *gossip, struct slice name, const struct gossip
 
 /* Whether a known name may come from another address. With the same node id it is the same node,
  * which has moved. */
-static bool may_move(const struct gossip *gossip, const struct member *member,
+static bool may_move(const struct gossip *gossip, const struct gossip_peer *member,
                      const struct gossip_member *said)
 {
     const struct slice id = gossip_tag(said, "id");
@@ -151,7 +151,7 @@ static bool may_move(const struct gossip *gossip, const struct member *member,
 }
 
 /* Takes over what an `alive` says. False: no memory. */
-static bool member_update(struct member *member, const struct gossip_member *said)
+static bool member_update(struct gossip_peer *member, const struct gossip_member *said)
 {
     struct gossip_member *shown = &member->shown;
 
@@ -195,7 +195,7 @@ static bool alive_read(const struct message *alive, struct gossip_member *out)
 
 const char *gossip_refusal(struct gossip *gossip, const struct message *alive)
 {
-    const struct member *known = gossip_member_find(gossip, alive->node);
+    const struct gossip_peer *known = gossip_member_find(gossip, alive->node);
     struct gossip_member said;
 
     if (!alive_read(alive, &said)) {
@@ -253,7 +253,7 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
         gossip->counters.dropped++;
         return;
     }
-    struct member *member = gossip_member_find(gossip, said.name);
+    struct gossip_peer *member = gossip_member_find(gossip, said.name);
     if (member == gossip->self) {
         hear_alive_self(gossip, &said);
         return;
@@ -314,7 +314,7 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
     }
 }
 
-void gossip_member_revive(struct gossip *gossip, struct member *member)
+void gossip_member_revive(struct gossip *gossip, struct gossip_peer *member)
 {
     const bool joined = member->shown.status == GOSSIP_FAILED;
 
@@ -343,7 +343,8 @@ static uint64_t suspicion_us(const struct gossip *gossip, uint32_t confirmations
 }
 
 /* Notes who suspects; false if that is known, or nobody needs to know. */
-static bool suspicion_confirm(struct gossip *gossip, struct member *member, struct slice accuser)
+static bool suspicion_confirm(struct gossip *gossip, struct gossip_peer *member,
+                              struct slice accuser)
 {
     struct suspicion *suspicion = &member->suspicion;
     const uint64_t hash = gossip_hash(accuser);
@@ -365,7 +366,7 @@ static bool suspicion_confirm(struct gossip *gossip, struct member *member, stru
 
 void gossip_hear_suspect(struct gossip *gossip, const struct message *suspect)
 {
-    struct member *member = gossip_member_find(gossip, suspect->node);
+    struct gossip_peer *member = gossip_member_find(gossip, suspect->node);
 
     if (member == gossip->self) {
         refute(gossip, suspect->incarnation);
@@ -409,7 +410,7 @@ void gossip_suspicion_tick(struct gossip *gossip)
     uint64_t due_us = GOSSIP_NEVER;
 
     for (size_t i = 0; i < gossip->member_count; i++) {
-        struct member *member = gossip->members[i];
+        struct gossip_peer *member = gossip->members[i];
 
         if (member->state == STATE_SUSPECT && member->suspicion.due_us <= gossip->now_us) {
             const struct message dead = {.node = member->shown.name,
@@ -427,7 +428,7 @@ void gossip_suspicion_tick(struct gossip *gossip)
 
 void gossip_hear_dead(struct gossip *gossip, const struct message *dead)
 {
-    struct member *member = gossip_member_find(gossip, dead->node);
+    struct gossip_peer *member = gossip_member_find(gossip, dead->node);
 
     if (member == gossip->self) {
         refute(gossip, dead->incarnation);

@@ -155,7 +155,7 @@ static void sync_write(struct gossip *gossip, bool join, struct buffer *out)
     struct message head = {.join = join};
 
     for (size_t i = 0; i < gossip->member_count; i++) {
-        const struct member *member = gossip->members[i];
+        const struct gossip_peer *member = gossip->members[i];
 
         if (member->state != STATE_UNKNOWN && !gossip_is_mistaken(gossip, member)) {
             struct message node = gossip_message_about(member);
@@ -356,7 +356,7 @@ void gossip_sync_tick(struct gossip *gossip)
 {
     const double doublings = log2((double)gossip->alive_count / SYNC_SCALE_NODES);
     const uint64_t intervals = doublings > 0 ? 1 + (uint64_t)ceil(doublings) : 1;
-    struct member *member;
+    struct gossip_peer *member;
 
     if (gossip_member_pick(gossip, 1, NULL, &member) == 1) {
         struct buffer request = {0};

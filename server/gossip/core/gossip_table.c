@@ -7,26 +7,26 @@
 
 enum { BUCKETS_MIN = 16 };
 
-static struct member **bucket_of(const struct gossip *gossip, struct slice name)
+static struct gossip_peer **bucket_of(const struct gossip *gossip, struct slice name)
 {
     return &gossip->buckets[gossip_hash(name) & (gossip->bucket_count - 1)];
 }
 
-struct member *gossip_member_find(const struct gossip *gossip, struct slice name)
+struct gossip_peer *gossip_member_find(const struct gossip *gossip, struct slice name)
 {
     if (gossip->bucket_count == 0) {
         return NULL;
     }
-    struct member *member = *bucket_of(gossip, name);
+    struct gossip_peer *member = *bucket_of(gossip, name);
     while (member != NULL && !slice_equal(member->shown.name, name)) {
         member = member->next;
     }
     return member;
 }
 
-struct member *gossip_member_find_hash(const struct gossip *gossip, uint32_t hash)
+struct gossip_peer *gossip_member_find_hash(const struct gossip *gossip, uint32_t hash)
 {
-    struct member *member = gossip->buckets[hash & (gossip->bucket_count - 1)];
+    struct gossip_peer *member = gossip->buckets[hash & (gossip->bucket_count - 1)];
 
     while (member != NULL && (uint32_t)gossip_hash(member->shown.name) != hash) {
         member = member->next;
@@ -37,7 +37,7 @@ struct member *gossip_member_find_hash(const struct gossip *gossip, uint32_t has
 bool gossip_member_is_at(const struct gossip *gossip, struct slice name,
                          const struct gossip_address *address)
 {
-    const struct member *member = gossip_member_find(gossip, name);
+    const struct gossip_peer *member = gossip_member_find(gossip, name);
 
     return member != NULL && member->state <= STATE_SUSPECT &&
            gossip_address_equal(&member->shown.address, address);
@@ -51,8 +51,9 @@ static bool table_grow(struct gossip *gossip)
     }
     const size_t capacity =
         gossip->member_capacity == 0 ? BUCKETS_MIN : 2 * gossip->member_capacity;
-    struct member **buckets = calloc(capacity, sizeof(struct member *));
-    struct member **members = realloc(gossip->members, capacity * sizeof(struct member *));
+    struct gossip_peer **buckets = calloc(capacity, sizeof(struct gossip_peer *));
+    struct gossip_peer **members =
+        realloc(gossip->members, capacity * sizeof(struct gossip_peer *));
     if (members != NULL) {
         gossip->members = members;
     }
@@ -65,7 +66,7 @@ static bool table_grow(struct gossip *gossip)
     gossip->bucket_count = capacity;
     gossip->member_capacity = capacity;
     for (size_t i = 0; i < gossip->member_count; i++) {
-        struct member **bucket = bucket_of(gossip, members[i]->shown.name);
+        struct gossip_peer **bucket = bucket_of(gossip, members[i]->shown.name);
 
         members[i]->next = *bucket;
         *bucket = members[i];
@@ -75,7 +76,7 @@ static bool table_grow(struct gossip *gossip)
 
 static void members_swap(struct gossip *gossip, size_t a, size_t b)
 {
-    struct member *member = gossip->members[a];
+    struct gossip_peer *member = gossip->members[a];
 
     gossip->members[a] = gossip->members[b];
     gossip->members[b] = member;
@@ -83,14 +84,14 @@ static void members_swap(struct gossip *gossip, size_t a, size_t b)
     member->position = b;
 }
 
-struct member *gossip_member_add(struct gossip *gossip, struct slice name)
+struct gossip_peer *gossip_member_add(struct gossip *gossip, struct slice name)
 {
     assert(gossip_member_find(gossip, name) == NULL);
     if (name.size == 0 || name.size > GOSSIP_NAME_BYTES_MAX ||
         gossip->member_count >= GOSSIP_MEMBERS_MAX || !table_grow(gossip)) {
         return NULL;
     }
-    struct member *member = calloc(1, sizeof(*member));
+    struct gossip_peer *member = calloc(1, sizeof(*member));
     char *own_name = malloc(name.size);
     if (member == NULL || own_name == NULL) {
         free(member);
@@ -103,7 +104,7 @@ struct member *gossip_member_add(struct gossip *gossip, struct slice name)
     member->state = STATE_UNKNOWN;
     gossip->unknown_count++;
 
-    struct member **bucket = bucket_of(gossip, name);
+    struct gossip_peer **bucket = bucket_of(gossip, name);
     member->next = *bucket;
     *bucket = member;
     member->position = gossip->member_count;
@@ -113,16 +114,16 @@ struct member *gossip_member_add(struct gossip *gossip, struct slice name)
     return member;
 }
 
-static void member_free(struct member *member)
+static void member_free(struct gossip_peer *member)
 {
     free((char *)(uintptr_t)member->shown.name.data);
     free((char *)(uintptr_t)member->shown.meta.data);
     free(member);
 }
 
-void gossip_member_remove(struct gossip *gossip, struct member *member)
+void gossip_member_remove(struct gossip *gossip, struct gossip_peer *member)
 {
-    struct member **at = bucket_of(gossip, member->shown.name);
+    struct gossip_peer **at = bucket_of(gossip, member->shown.name);
 
     assert(member != gossip->self);
     while (*at != member) {
@@ -140,14 +141,14 @@ void gossip_member_remove(struct gossip *gossip, struct member *member)
     member_free(member);
 }
 
-size_t gossip_member_pick(struct gossip *gossip, size_t wanted, const struct member *except,
-                          struct member **out)
+size_t gossip_member_pick(struct gossip *gossip, size_t wanted, const struct gossip_peer *except,
+                          struct gossip_peer **out)
 {
     size_t count = 0;
 
     /* Enough tries to find all in a small pool; nobody goes through a big one. */
     for (size_t i = 0; i < 3 * gossip->member_count && count < wanted; i++) {
-        struct member *member = gossip->members[gossip_random(gossip, gossip->member_count)];
+        struct gossip_peer *member = gossip->members[gossip_random(gossip, gossip->member_count)];
         bool fits = member != gossip->self && member != except && member->state <= STATE_SUSPECT;
 
         for (size_t k = 0; k < count; k++) {

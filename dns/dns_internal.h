@@ -351,7 +351,9 @@ void *dns_cache_take(struct dns_cache *cache, size_t size); /* NULL when it is f
 bool dns_cache_name(struct dns_cache *cache, struct slice text, struct dns_name *parent,
                     struct dns_name **out);
 
-/* dns_mirror.c */
+/* dns_mirror_view.c */
+/* Returns the index in dns_mirror_view.asked that holds the last use of a mirror entry. */
+size_t dns_mirror_slot(enum dns_mirror_kind kind, struct slice name);
 
 /* Notes for the mirror that the subject is asked for. */
 void dns_mirror_note(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name);

@@ -11,51 +11,6 @@
  * reach, who asks for one is not kept for long. */
 enum { ADDRESS_WAIT_MS = 1000 };
 
-/* --- the resolver's side --- */
-
-/* All addresses together are one subject to the owner. */
-static size_t asked_slot(enum dns_mirror_kind kind, struct slice name)
-{
-    const uint32_t hash = kind == DNS_MIRROR_ADDRESS ? 0 : dns_hash(name.data, name.size);
-
-    return (hash + (size_t)kind) & (DNS_ASKED_SLOTS - 1);
-}
-
-void dns_mirror_note(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name)
-{
-    if (r->view.mirror == NULL) {
-        return;
-    }
-    _Atomic uint32_t *asked = &r->view.asked[asked_slot(kind, name)];
-
-    /* Written once a second: threads that write the same place all the time slow each other down.
-     */
-    if (atomic_load_explicit(asked, memory_order_relaxed) != r->view.now_s) {
-        atomic_store_explicit(asked, r->view.now_s, memory_order_relaxed);
-    }
-}
-
-bool dns_mirror_has(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name,
-                    struct dns_mirrored *out)
-{
-    struct dns_mirror_view *view = &r->view;
-    struct dns_mirrored ignored;
-
-    if (view->mirror == NULL ||
-        view->mirror->find(r->txn, kind, name, out != NULL ? out : &ignored)) {
-        return true;
-    }
-    if (!view->missing) {
-        assert(name.size < sizeof(view->name)); /* It comes from a name in DNS. */
-        view->missing = true;
-        view->kind = kind;
-        view->name_size = name.size;
-        memcpy(view->name, name.data, name.size);
-    }
-    r->failed = r->failed || kind != DNS_MIRROR_ADDRESS;
-    return false;
-}
-
 /* --- queries that wait --- */
 
 struct waiter {
@@ -214,5 +169,5 @@ void dns_server_mirrored(struct dns_server *dns)
 uint32_t dns_server_asked_s(const struct dns_server *dns, enum dns_mirror_kind kind,
                             struct slice name)
 {
-    return atomic_load_explicit(&dns->asked[asked_slot(kind, name)], memory_order_relaxed);
+    return atomic_load_explicit(&dns->asked[dns_mirror_slot(kind, name)], memory_order_relaxed);
 }

@@ -1,0 +1,51 @@
+/* The resolver's view of a client agent's mirror: it records which entries queries use, and which
+ * entry is missing to answer the current query. */
+
+#include <assert.h>
+#include <stdatomic.h>
+#include <string.h>
+
+#include "dns/dns_internal.h"
+
+/* All addresses together are one subject to the owner. */
+size_t dns_mirror_slot(enum dns_mirror_kind kind, struct slice name)
+{
+    const uint32_t hash = kind == DNS_MIRROR_ADDRESS ? 0 : dns_hash(name.data, name.size);
+
+    return (hash + (size_t)kind) & (DNS_ASKED_SLOTS - 1);
+}
+
+void dns_mirror_note(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name)
+{
+    if (r->view.mirror == NULL) {
+        return;
+    }
+    _Atomic uint32_t *asked = &r->view.asked[dns_mirror_slot(kind, name)];
+
+    /* Written once a second: threads that write the same place all the time slow each other down.
+     */
+    if (atomic_load_explicit(asked, memory_order_relaxed) != r->view.now_s) {
+        atomic_store_explicit(asked, r->view.now_s, memory_order_relaxed);
+    }
+}
+
+bool dns_mirror_has(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name,
+                    struct dns_mirrored *out)
+{
+    struct dns_mirror_view *view = &r->view;
+    struct dns_mirrored ignored;
+
+    if (view->mirror == NULL ||
+        view->mirror->find(r->txn, kind, name, out != NULL ? out : &ignored)) {
+        return true;
+    }
+    if (!view->missing) {
+        assert(name.size < sizeof(view->name)); /* It comes from a name in DNS. */
+        view->missing = true;
+        view->kind = kind;
+        view->name_size = name.size;
+        memcpy(view->name, name.data, name.size);
+    }
+    r->failed = r->failed || kind != DNS_MIRROR_ADDRESS;
+    return false;
+}

@@ -109,7 +109,7 @@ proconsul_module(kv SOURCES kv/*.c LINK PkgConfig::LMDB Threads::Threads)
 proconsul_module(session SOURCES session/*.c LINK kv)
 # The state machine: what the log's commands do. Pure, so that a simulator can run it.
 proconsul_module(state SOURCES server/state/*.c LINK session base kv m PkgConfig::OPENSSL)
-proconsul_module(dns SOURCES dns/*.c LINK state kv PkgConfig::CARES Threads::Threads)
+proconsul_module(dns SOURCES dns/*.c dns/*/*.c LINK state kv PkgConfig::CARES Threads::Threads)
 proconsul_module(base SOURCES server/base/*.c LINK kv PkgConfig::LIBUV PkgConfig::JANSSON PkgConfig::MSGPACK m)
 # Pure as well: the gossip protocol without its sockets.
 proconsul_module(gossip SOURCES server/gossip/core/*.c LINK base PkgConfig::OPENSSL PkgConfig::ZLIB)

@@ -4,7 +4,7 @@
 
 #include <stdint.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 #include "tests/unit/dns_fixture.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

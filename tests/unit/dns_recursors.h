@@ -9,7 +9,7 @@
 #include <poll.h>
 #include <sys/socket.h>
 
-#include "dns/dns_server_internal.h"
+#include "dns/transport/dns_server_internal.h"
 #include "tests/unit/dns_fixture.h"
 
 enum {

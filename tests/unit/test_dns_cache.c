@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 #include "tests/unit/dns_fixture.h"
 
 static struct dns_fixture fixture;

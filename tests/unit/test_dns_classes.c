@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 #include "tests/unit/dns_fixture.h"
 
 #define BYTES(text)                                                                                \

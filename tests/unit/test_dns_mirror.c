@@ -12,7 +12,7 @@
 #include <pthread.h>
 #include <sys/socket.h>
 
-#include "dns/dns_server_internal.h"
+#include "dns/transport/dns_server_internal.h"
 #include "tests/unit/dns_fixture.h"
 
 enum { WAIT_MS = 60000, SILENCE_MS = 60, START_TRIES = 20 };

@@ -15,7 +15,7 @@
 #include <sys/resource.h>
 #include <sys/socket.h>
 
-#include "dns/dns_server_internal.h"
+#include "dns/transport/dns_server_internal.h"
 #include "tests/unit/dns_fixture.h"
 
 enum { ANSWER_WAIT_MS = 60000, IDLE_MS = 3600 * 1000 /* so that no slow machine reaches it */ };

@@ -15,7 +15,7 @@
 #include <sys/socket.h>
 #include <time.h>
 
-#include "dns/dns_server_internal.h"
+#include "dns/transport/dns_server_internal.h"
 #include "tests/unit/dns_fixture.h"
 
 enum { WAIT_MS = 60000, SILENCE_MS = 60, IDLE_MS = 250, START_TRIES = 20 };

@@ -23,7 +23,7 @@
 #include <sys/random.h>
 #include <unistd.h>
 
-#include "dns/dns_server_internal.h"
+#include "dns/transport/dns_server_internal.h"
 
 enum {
     RCODE_MASK = 0xf,

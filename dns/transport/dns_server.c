@@ -12,7 +12,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "dns/dns_server_internal.h"
+#include "dns/transport/dns_server_internal.h"
 
 enum {
     LISTEN_BACKLOG = 256,

@@ -10,7 +10,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "dns/dns_server_internal.h"
+#include "dns/transport/dns_server_internal.h"
 
 enum { CHASE_QUERY_BYTES_MAX = 12 + DNS_NAME_BYTES_MAX + 4 };
 

@@ -4,7 +4,7 @@
 #include <assert.h>
 #include <string.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 
 bool dns_store_read_ok(struct dns_resolver *r, int rc)
 {

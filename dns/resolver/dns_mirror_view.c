@@ -5,7 +5,7 @@
 #include <stdatomic.h>
 #include <string.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 
 /* All addresses together are one subject to the owner. */
 size_t dns_mirror_slot(enum dns_mirror_kind kind, struct slice name)

@@ -11,7 +11,7 @@
 #include <sys/epoll.h>
 #include <unistd.h>
 
-#include "dns/dns_server_internal.h"
+#include "dns/transport/dns_server_internal.h"
 
 static void conn_unlink(struct dns_worker *worker, struct dns_conn *conn)
 {

@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 
 /* What a chain has come to. */
 struct chain {

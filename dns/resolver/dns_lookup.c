@@ -4,7 +4,7 @@
 #include <assert.h>
 #include <string.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 
 /* What is asked about a service. */
 struct ask {

@@ -7,7 +7,7 @@
 #include <assert.h>
 #include <string.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 
 enum {
     TRUNCATE_STEP_BYTES = 100, /* so little too much: one answer less at a time */

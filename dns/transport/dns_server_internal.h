@@ -1,5 +1,5 @@
-#ifndef DNS_DNS_SERVER_INTERNAL_H
-#define DNS_DNS_SERVER_INTERNAL_H
+#ifndef DNS_TRANSPORT_DNS_SERVER_INTERNAL_H
+#define DNS_TRANSPORT_DNS_SERVER_INTERNAL_H
 
 /* What the server's files share: a thread (worker) owns its sockets, its read transaction, its copy
  * of the configuration and all buffers; only the server's configuration and the wish to stop come
@@ -12,7 +12,7 @@
 #include <sys/socket.h>
 #include <sys/uio.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 
 enum {
     DNS_BATCH_MAX = 64,             /* datagrams per recvmmsg, and per turn */

@@ -3,7 +3,7 @@
 #include <assert.h>
 #include <string.h>
 
-#include "dns/dns_server_internal.h"
+#include "dns/transport/dns_server_internal.h"
 
 struct in6_addr dns_client_address(const struct sockaddr_storage *peer)
 {

@@ -3,7 +3,7 @@
 #include <assert.h>
 #include <string.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 
 enum { ARENA_ALIGN = 16 };
 

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "dns/dns_server_internal.h"
+#include "dns/transport/dns_server_internal.h"
 
 /* Names of addresses that the catalog does not know are the recursors' to tell: with no server in
  * reach, who asks for one is not kept for long. */

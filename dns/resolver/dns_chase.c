@@ -3,7 +3,7 @@
 #include <assert.h>
 #include <string.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 
 enum { TYPE_MX = 15, TYPE_SIG = 24, TYPE_NXT = 30, TYPE_NAPTR = 35, TYPE_KX = 36 };
 

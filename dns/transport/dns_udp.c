@@ -4,7 +4,7 @@
 #include <errno.h>
 #include <string.h>
 
-#include "dns/dns_server_internal.h"
+#include "dns/transport/dns_server_internal.h"
 
 void dns_udp_prepare(struct dns_udp_batch *batch)
 {

@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 
 /* Strings are copied one behind the other into one block; with `at` NULL their room is counted. */
 struct string_copier {

@@ -1,5 +1,5 @@
-#ifndef DNS_DNS_INTERNAL_H
-#define DNS_DNS_INTERNAL_H
+#ifndef DNS_RESOLVER_DNS_RESOLVER_H
+#define DNS_RESOLVER_DNS_RESOLVER_H
 
 /* What is shared inside dns/: the configuration made ready for answering (zone), a question taken
  * apart, and the resolver, one per thread, with all the memory that an answer may need. */

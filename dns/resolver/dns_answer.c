@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 
 struct dns_resolver *dns_resolver_new(void)
 {

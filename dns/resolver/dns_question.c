@@ -5,7 +5,7 @@
 #include <assert.h>
 #include <string.h>
 
-#include "dns/dns_internal.h"
+#include "dns/resolver/dns_resolver.h"
 
 enum { IP_TEXT_BYTES_MAX = 64, ARPA_V4_LABELS = 6, ARPA_V6_LABELS = 34 };
 

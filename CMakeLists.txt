@@ -105,7 +105,7 @@ function(proconsul_module name)
 endfunction()
 
 proconsul_module(raft SOURCES raft/*.c LINK Threads::Threads)
-proconsul_module(kv SOURCES kv/*.c LINK PkgConfig::LMDB Threads::Threads)
+proconsul_module(kv SOURCES kv/*.c kv/*/*.c LINK PkgConfig::LMDB Threads::Threads)
 proconsul_module(session SOURCES session/*.c LINK kv)
 # The state machine: what the log's commands do. Pure, so that a simulator can run it.
 proconsul_module(state SOURCES server/state/*.c LINK session base kv m PkgConfig::OPENSSL)

@@ -10,8 +10,8 @@
 #include <stdint.h>
 #include <sys/socket.h>
 
-#include "kv/errmsg.h"
 #include "kv/store.h"
+#include "kv/util/errmsg.h"
 
 enum {
     DNS_SERVICE_TTLS_MAX = 64,

@@ -9,9 +9,9 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/slice.h"
 #include "kv/store.h"
-#include "kv/uuid.h"
+#include "kv/util/slice.h"
+#include "kv/util/uuid.h"
 
 enum { KV_VALUE_BYTES_MAX_DEFAULT = 512 * 1024 };
 

@@ -9,10 +9,10 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "kv/buffer.h"
 #include "kv/kv.h"
-#include "kv/slice.h"
 #include "kv/store.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 
 enum {
     KV_LIST_COUNT_MAX = 2048,      /* entries that one step reads, */

@@ -8,8 +8,8 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "kv/slice.h"
 #include "kv/store.h"
+#include "kv/util/slice.h"
 
 struct watch_table;
 

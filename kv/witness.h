@@ -5,7 +5,7 @@
  * the journal, which lies above them, misses no way in which a lock can change hands. */
 
 #include "kv/store.h"
-#include "kv/uuid.h"
+#include "kv/util/uuid.h"
 
 enum witness_event {
     /* With these `name` is the key. */

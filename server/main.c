@@ -2,7 +2,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "kv/slice.h"
+#include "kv/util/slice.h"
 #include "server/cli/cli.h"
 
 /* A parent may have closed some of them. Then the next file that is opened would be it, and what is

@@ -7,12 +7,12 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
 #include "kv/kv.h"
-#include "kv/slice.h"
 #include "kv/store.h"
-#include "kv/uuid.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
+#include "kv/util/uuid.h"
 
 enum session_error {
     /* Store errors pass through unchanged (store_error, -1 to -99). */

@@ -8,7 +8,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "kv/uuid.h"
+#include "kv/util/uuid.h"
 
 struct session_timers;
 

@@ -11,8 +11,8 @@
 
 #include "dns/dns.h"
 #include "dns/dns_wire.h"
-#include "kv/slice.h"
 #include "kv/store.h"
+#include "kv/util/slice.h"
 #include "server/state/caller.h"
 #include "server/state/catalog.h"
 

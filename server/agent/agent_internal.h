@@ -8,9 +8,9 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
 #include "server/agent/agent.h"
 #include "server/agent/agent_definition.h"
 #include "server/agent/agent_store.h"

@@ -11,8 +11,8 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "kv/errmsg.h"
-#include "kv/slice.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
 
 enum agent_store_folder { AGENT_STORE_SERVICES, AGENT_STORE_CHECKS, AGENT_STORE_STATES };
 enum {

@@ -9,8 +9,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "kv/errmsg.h"
-#include "kv/slice.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
 
 /* Parses a duration such as "1.5s", "300ms", "1h2m" or "-5s" into nanoseconds. On invalid input,
  * returns false and writes Go's error message to `err`. */

@@ -11,8 +11,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "kv/errmsg.h"
-#include "kv/slice.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
 
 enum json_field_type {
     JSON_FIELD_STRING, /* struct slice, borrowed from the document */

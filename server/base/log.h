@@ -12,9 +12,9 @@
 #include <stddef.h>
 #include <time.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
 
 enum log_level { LOG_TRACE, LOG_DEBUG, LOG_INFO, LOG_WARN, LOG_ERROR };
 

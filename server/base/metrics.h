@@ -13,7 +13,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 
 enum {
     METRICS_INTERVAL_MS = 10 * 1000, /* length of an aggregation interval */

@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 
 struct monitor {
     uv_async_t async;

@@ -11,8 +11,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 
 /* Returns a packer that appends to `out`. A failed allocation sets `out->failed`. */
 msgpack_packer pack_into(struct buffer *out);

@@ -5,7 +5,7 @@
 
 #include <stddef.h>
 
-#include "kv/uuid.h"
+#include "kv/util/uuid.h"
 
 /* Fills `out` with `size` random bytes. It cannot fail, but may block early in the machine's
  * boot. */

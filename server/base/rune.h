@@ -5,7 +5,7 @@
  * surrogates and values above U+10FFFF. The functions are inline because they run for every byte of
  * a request. */
 
-#include "kv/slice.h"
+#include "kv/util/slice.h"
 
 enum {
     RUNE_BAD = 0xfffd, /* the replacement character, returned for an invalid byte */

@@ -6,7 +6,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/slice.h"
+#include "kv/util/slice.h"
 
 enum { WALL_TEXT_BYTES = 40 };
 

@@ -9,8 +9,8 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 #include "server/net/tls.h"
 
 enum {

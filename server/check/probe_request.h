@@ -6,8 +6,8 @@
 
 #include <jansson.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 #include "server/check/probe_url.h"
 
 struct probe_request {

@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/errmsg.h"
+#include "kv/util/errmsg.h"
 
 #define PROBE_STREAM_MAGIC 0x50535452u
 

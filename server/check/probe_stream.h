@@ -8,8 +8,8 @@
 #include <stdbool.h>
 #include <uv.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 #include "server/check/probe_url.h"
 #include "server/net/stream.h"
 #include "server/net/tls.h"

@@ -6,8 +6,8 @@
 
 #include <stdbool.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 
 enum {
     PROBE_HOST_BYTES_MAX = 255, /* of what is asked: longer names do not resolve */

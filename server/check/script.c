@@ -12,7 +12,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 #include "server/base/duration.h"
 
 #define SCRIPT_MAGIC 0x53435250u

@@ -9,7 +9,7 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "kv/slice.h"
+#include "kv/util/slice.h"
 #include "server/check/probe.h"
 
 enum {

@@ -9,7 +9,7 @@
 #include <stdint.h>
 #include <stdio.h>
 
-#include "kv/errmsg.h"
+#include "kv/util/errmsg.h"
 
 enum {
     CLI_GIVEN_MAX = 128,    /* options given in one call */

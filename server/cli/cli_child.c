@@ -10,7 +10,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 
 /* In the new process: it gets `number` when its parent dies. The parent may be dead already. */
 static void child_follow(pid_t parent, int number)

@@ -7,7 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "kv/slice.h"
+#include "kv/util/slice.h"
 #include "server/base/json.h"
 #include "server/cli/cli_exchange.h"
 

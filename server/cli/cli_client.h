@@ -8,8 +8,8 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
 #include "server/cli/cli.h"
 
 enum {

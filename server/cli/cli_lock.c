@@ -14,7 +14,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "kv/uuid.h"
+#include "kv/util/uuid.h"
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_child.h"

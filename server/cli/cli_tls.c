@@ -8,7 +8,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 #include "server/cli/cli.h"
 
 enum { TLS_DAYS_MAX = 36500 }; /* for which a certificate is made */

@@ -11,7 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 #include "server/base/json.h"
 #include "server/config/config_internal.h"
 

@@ -16,8 +16,8 @@
 #include <stdio.h>
 
 #include "dns/dns.h"
-#include "kv/errmsg.h"
-#include "kv/uuid.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/uuid.h"
 #include "server/base/cidr.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"

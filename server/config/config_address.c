@@ -9,7 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 #include "server/config/config_internal.h"
 
 enum { CONFIG_TEMPLATES_MAX = 16 /* maximum number of templates in one value */ };

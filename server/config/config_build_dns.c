@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 #include "server/config/config_builder.h"
 
 /* Returns an owned copy of a domain setting, in lower case and without trailing dots. */

@@ -5,7 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "kv/uuid.h"
+#include "kv/util/uuid.h"
 #include "server/config/config_builder.h"
 #include "server/config/metadata.h"
 

@@ -8,8 +8,8 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "kv/errmsg.h"
-#include "kv/slice.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
 #include "server/config/config.h"
 
 enum {

@@ -9,7 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 #include "server/base/json.h"
 #include "server/base/rune.h"
 

@@ -6,9 +6,9 @@
 
 #include <jansson.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
 
 enum { HCL_DEPTH_MAX = 32 }; /* maximum nesting depth of blocks, lists and objects */
 

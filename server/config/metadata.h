@@ -6,7 +6,7 @@
 #include <jansson.h>
 #include <stdbool.h>
 
-#include "kv/errmsg.h"
+#include "kv/util/errmsg.h"
 
 enum {
     /* The maximum number of metadata pairs on a node or service. */

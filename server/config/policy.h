@@ -4,8 +4,8 @@
 /* The compiler for ACL policy rules in HCL or JSON, such as key_prefix "service/" { policy =
  * "write" }. */
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
 
 /* Compiles the untrusted policy `text` and appends its rules to `out` with rights_put_rule. As in
  * Consul 1.8, unknown resource names are ignored. Returns 0, or -1 with Consul's message in `err`,

@@ -9,8 +9,8 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "kv/errmsg.h"
-#include "kv/uuid.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/uuid.h"
 #include "server/agent/agent.h"
 #include "server/base/metrics.h"
 #include "server/config/config.h"

@@ -6,7 +6,7 @@
  * have the store that it answers from confirmed. */
 
 #include "dns/dns.h"
-#include "kv/errmsg.h"
+#include "kv/util/errmsg.h"
 
 struct config;
 struct host;

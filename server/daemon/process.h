@@ -7,8 +7,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/errmsg.h"
-#include "kv/uuid.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/uuid.h"
 
 /* Has glibc give back what a long listing or snapshot took. Before the start, and after it. */
 void process_tame_allocator(bool started);

@@ -13,8 +13,8 @@
 #include <jansson.h>
 #include <stdbool.h>
 
-#include "kv/errmsg.h"
-#include "kv/slice.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
 
 enum {
     FILTER_BYTES_MAX = 16 * 1024, /* of an expression */

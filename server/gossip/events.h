@@ -9,9 +9,9 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
-#include "kv/uuid.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
+#include "kv/util/uuid.h"
 
 struct pool;
 

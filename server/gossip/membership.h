@@ -9,9 +9,9 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "kv/errmsg.h"
-#include "kv/slice.h"
-#include "kv/uuid.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
+#include "kv/util/uuid.h"
 #include "server/base/metrics.h"
 #include "server/gossip/core/gossip.h"
 #include "server/net/link.h"

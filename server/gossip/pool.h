@@ -7,7 +7,7 @@
 
 #include <uv.h>
 
-#include "kv/errmsg.h"
+#include "kv/util/errmsg.h"
 #include "server/gossip/core/gossip.h"
 
 enum {

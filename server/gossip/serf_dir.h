@@ -8,8 +8,8 @@
 #include <stdbool.h>
 #include <uv.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
 #include "server/gossip/core/keyring.h"
 
 enum {

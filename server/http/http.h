@@ -19,10 +19,10 @@
 #include <sys/queue.h>
 #include <uv.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
-#include "kv/slice.h"
-#include "kv/uuid.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
+#include "kv/util/uuid.h"
 #include "kv/watch.h"
 #include "server/base/cidr.h"
 #include "server/base/json.h"

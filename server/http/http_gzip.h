@@ -7,8 +7,8 @@
 
 #include <stdbool.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 
 /* Each compressor takes 264 KiB. */
 enum {

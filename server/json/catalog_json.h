@@ -7,8 +7,8 @@
 #include <jansson.h>
 #include <stdbool.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 #include "server/state/catalog.h"
 
 /* {"ID":..,"Node":..,"Address":..,"Datacenter":..,"TaggedAddresses":..,"Meta":..,"CreateIndex":..}

@@ -5,7 +5,7 @@
  * names are the same; bytes, times and durations are written otherwise. These translate one into
  * the other. Source: tests/wire. */
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 
 enum { RECORD_DEPTH_MAX = 32 }; /* of lists and maps within each other */
 

@@ -17,9 +17,9 @@
 #include <stdint.h>
 
 #include "dns/dns.h"
-#include "kv/errmsg.h"
-#include "kv/slice.h"
 #include "kv/store.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
 
 enum {
     MIRROR_SUBJECTS_MAX = 512, /* the one that was asked for longest ago makes room */

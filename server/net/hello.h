@@ -6,8 +6,8 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 #include "server/net/link.h"
 
 /* u16 version, node id, name, datacenter, address (strings), u16 serf port, u16 server port,

@@ -20,10 +20,10 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
-#include "kv/slice.h"
-#include "kv/uuid.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
+#include "kv/util/uuid.h"
 
 enum {
     LINK_PROTOCOL_BYTE = 0x50, /* 'P'; Consul's own are 0 to 8 */

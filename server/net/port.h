@@ -8,7 +8,7 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "kv/errmsg.h"
+#include "kv/util/errmsg.h"
 #include "server/base/cidr.h"
 #include "server/net/stream.h"
 #include "server/net/tls.h"

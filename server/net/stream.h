@@ -17,7 +17,7 @@
 #include <sys/socket.h>
 #include <uv.h>
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 #include "server/net/mux.h"
 
 enum { STREAM_PARTS_MAX = 4 }; /* of one write to a channel */

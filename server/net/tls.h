@@ -8,8 +8,8 @@
 #include <stddef.h>
 #include <sys/types.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
 
 struct tls_context; /* who is believed; costs some milliseconds, so it is made once */
 struct tls;         /* one connection */

@@ -8,8 +8,8 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "kv/buffer.h"
 #include "kv/store.h"
+#include "kv/util/buffer.h"
 #include "server/reconcile/reconcile_rules.h"
 
 struct membership;

@@ -10,9 +10,9 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
-#include "kv/uuid.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
+#include "kv/util/uuid.h"
 #include "raft/raft.h"
 #include "server/net/link.h"
 #include "server/replica/replica.h"

@@ -10,9 +10,9 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "kv/errmsg.h"
-#include "kv/slice.h"
-#include "kv/uuid.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
+#include "kv/util/uuid.h"
 #include "raft/raft.h"
 #include "server/net/link.h"
 

@@ -10,10 +10,10 @@
 #include <sys/queue.h>
 #include <uv.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
-#include "kv/slice.h"
-#include "kv/uuid.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
+#include "kv/util/uuid.h"
 #include "server/net/link.h"
 #include "server/state/autopilot.h"
 #include "server/state/command.h"

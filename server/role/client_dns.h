@@ -5,7 +5,7 @@
  * keep up to date. The mirror lives in memory; data_dir/dns has snapshots of it for the next start.
  */
 
-#include "kv/errmsg.h"
+#include "kv/util/errmsg.h"
 #include "server/daemon/daemon.h"
 #include "server/daemon/daemon_dns.h"
 #include "server/forward/upstream.h"

@@ -3,7 +3,7 @@
 
 /* Describes how each RPC method maps to an HTTP request. */
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 
 enum rpc_flags {
     RPC_LOCAL = 1 << 0,    /* The method needs no leader, and the datacenter is optional. */

@@ -13,8 +13,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
 #include "server/snapshot/snapshot.h"
 #include "server/state/restore.h"
 

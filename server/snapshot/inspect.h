@@ -7,7 +7,7 @@
 #include <stdbool.h>
 #include <stdio.h>
 
-#include "kv/errmsg.h"
+#include "kv/util/errmsg.h"
 
 struct snapshot_inspect_options {
     const char *dir; /* the snapshot directory */

@@ -20,9 +20,9 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "kv/errmsg.h"
-#include "kv/slice.h"
 #include "kv/store.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
 #include "raft/raft.h"
 
 enum snapshot_error {

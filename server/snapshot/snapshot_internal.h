@@ -8,7 +8,7 @@
 #include <assert.h>
 #include <sys/types.h>
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 #include "raft/crc32c.h"
 #include "server/snapshot/snapshot.h"
 

@@ -9,8 +9,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 #include "server/state/txn.h"
 
 /* Policies in the store carry the numbers of both enums: new ones go to the end. */

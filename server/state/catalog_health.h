@@ -7,9 +7,9 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
 #include "kv/store.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 #include "server/state/catalog.h"
 
 /* Zero to begin with. Keeps the checks of one node: a node may have thousands of instances and

@@ -8,7 +8,7 @@
 #include <stdint.h>
 
 #include "kv/store.h"
-#include "kv/uuid.h"
+#include "kv/util/uuid.h"
 
 /* STORE_ENOTFOUND: it has none yet. Store errors pass through. */
 int cluster_id_get(struct store_txn *txn, struct uuid *out);

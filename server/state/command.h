@@ -9,10 +9,10 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
 #include "kv/store.h"
-#include "kv/uuid.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
+#include "kv/util/uuid.h"
 #include "server/state/acl.h"
 #include "server/state/autopilot.h"
 #include "server/state/catalog.h"

@@ -8,9 +8,9 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
 #include "kv/store.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 #include "server/state/catalog.h"
 
 enum {

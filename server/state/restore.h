@@ -14,11 +14,11 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
-#include "kv/slice.h"
 #include "kv/store.h"
-#include "kv/uuid.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
+#include "kv/util/uuid.h"
 #include "server/state/autopilot.h"
 #include "session/session.h"
 

@@ -6,8 +6,8 @@
 
 #include <stdint.h>
 
-#include "kv/buffer.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 #include "session/session.h"
 
 enum session_request_error {

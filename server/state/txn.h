@@ -7,10 +7,10 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/buffer.h"
 #include "kv/kv.h"
-#include "kv/slice.h"
 #include "kv/store.h"
+#include "kv/util/buffer.h"
+#include "kv/util/slice.h"
 #include "server/state/catalog.h"
 #include "session/session.h"
 

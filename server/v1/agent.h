@@ -4,7 +4,7 @@
 /* The handlers below /v1/agent/: local services and checks (agent_service.c), their health
  * (agent_health.c), and the agent itself (agent.c, which has the routes). */
 
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 #include "server/http/http.h"
 
 struct agent_service;

@@ -8,9 +8,9 @@
 #include <sys/queue.h>
 #include <uv.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
-#include "kv/slice.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/slice.h"
 #include "server/base/metrics.h"
 #include "server/config/config.h"
 #include "server/http/http.h"

@@ -14,9 +14,9 @@
  * sim_filler.c  writes that no client waits for
  * sim_judge.c   locks, TTLs, and the histories at the end */
 
-#include "kv/buffer.h"
 #include "kv/store.h"
-#include "kv/uuid.h"
+#include "kv/util/buffer.h"
+#include "kv/util/uuid.h"
 #include "raft/wal.h"
 #include "server/snapshot/snapshot_internal.h"
 #include "server/state/command.h"

@@ -11,9 +11,9 @@
 
 #include <cmocka.h>
 
-#include "kv/buffer.h"
-#include "kv/errmsg.h"
-#include "kv/uuid.h"
+#include "kv/util/buffer.h"
+#include "kv/util/errmsg.h"
+#include "kv/util/uuid.h"
 
 static void numbers_and_strings_come_back(void **state)
 {

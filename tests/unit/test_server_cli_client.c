@@ -19,7 +19,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "kv/slice.h"
+#include "kv/util/slice.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
 #include "tests/unit/tls_fixture.h"

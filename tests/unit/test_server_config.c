@@ -14,7 +14,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "kv/slice.h"
+#include "kv/util/slice.h"
 #include "server/config/config_internal.h"
 
 enum { ARGUMENTS_MAX = 32 };

@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "kv/slice.h"
+#include "kv/util/slice.h"
 #include "server/base/duration.h"
 
 #define SECOND_NS INT64_C(1000000000)

@@ -1,12 +1,12 @@
-#ifndef KV_UUID_H
-#define KV_UUID_H
+#ifndef KV_UTIL_UUID_H
+#define KV_UTIL_UUID_H
 
 /* Session and node identifiers in their 16-byte form. All zero is none. */
 
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "kv/slice.h"
+#include "kv/util/slice.h"
 
 enum { UUID_BYTES = 16, UUID_TEXT_BYTES = 36 };
 

@@ -1,4 +1,4 @@
-#include "kv/errmsg.h"
+#include "kv/util/errmsg.h"
 
 #include <errno.h>
 #include <stdio.h>

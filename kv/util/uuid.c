@@ -1,4 +1,4 @@
-#include "kv/uuid.h"
+#include "kv/util/uuid.h"
 
 #include <assert.h>
 

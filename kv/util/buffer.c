@@ -1,4 +1,4 @@
-#include "kv/buffer.h"
+#include "kv/util/buffer.h"
 
 #include <assert.h>
 #include <endian.h>

@@ -1,5 +1,5 @@
-#ifndef KV_SLICE_H
-#define KV_SLICE_H
+#ifndef KV_UTIL_SLICE_H
+#define KV_UTIL_SLICE_H
 
 /* Bytes with a length. A slice never owns; a NUL is never assumed. */
 

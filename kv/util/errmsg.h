@@ -1,5 +1,5 @@
-#ifndef KV_ERRMSG_H
-#define KV_ERRMSG_H
+#ifndef KV_UTIL_ERRMSG_H
+#define KV_UTIL_ERRMSG_H
 
 /* An error's text, filled where the context is known: what failed, on what, what to do. */
 

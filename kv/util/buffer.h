@@ -1,5 +1,5 @@
-#ifndef KV_BUFFER_H
-#define KV_BUFFER_H
+#ifndef KV_UTIL_BUFFER_H
+#define KV_UTIL_BUFFER_H
 
 /* A growing byte buffer, and the encoding of everything stored in LMDB, in the Raft log and in RPC
  * frames: little-endian fixed-width integers, and strings as u32 size + bytes. A failed allocation
@@ -11,7 +11,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "kv/slice.h"
+#include "kv/util/slice.h"
 
 struct buffer {
     char *data;

@@ -15,6 +15,7 @@
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
 #include "server/config/config.h"
+#include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
 struct agent;

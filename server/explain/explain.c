@@ -3,9 +3,11 @@
 
 #include <stdlib.h>
 
+#include "kv/kv.h"
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/explain/explain_internal.h"
+#include "session/session.h"
 
 enum {
     STEP_ENTRIES = 4096,

@@ -15,6 +15,7 @@
 #include "kv/watch.h"
 #include "server/base/duration.h"
 #include "server/http/http_internal.h"
+#include "server/state/authorize.h"
 
 enum {
     WAIT_DEFAULT_MS = 5 * 60 * 1000,

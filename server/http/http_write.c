@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "server/http/http_internal.h"
+#include "server/state/authorize.h"
 
 static void write_answer(struct http_request *request, const struct command_result *result)
 {

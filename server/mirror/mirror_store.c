@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "server/mirror/mirror_internal.h"
+#include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
 /* Keys of marks in STORE_SETTING: this, the kind as a letter, the subject's name. */

@@ -9,6 +9,7 @@
 #include "server/base/metrics.h"
 #include "server/gossip/membership.h"
 #include "server/replica/replica.h"
+#include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
 /* A command on its way. Its answer may come after reconcile_stop: then `reconcile` is NULL. */

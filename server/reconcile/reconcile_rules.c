@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "server/base/version.h"
+#include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
 static const char ALIVE_OUTPUT[] = "Agent alive and reachable";

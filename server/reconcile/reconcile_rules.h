@@ -12,6 +12,7 @@
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 #include "server/state/catalog.h"
+#include "server/state/catalog_write.h"
 
 enum {
     RECONCILE_UNSYNCED_MS = 60 * 1000, /* how long a returned member may not say what it runs */

@@ -10,6 +10,7 @@
 #include "kv/watch.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
+#include "server/state/catalog_write.h"
 
 #define RESTORE_LOG "agent.server.restore"
 

@@ -11,7 +11,7 @@
 
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
-#include "server/state/txn.h"
+#include "server/state/catalog.h"
 
 /* Policies in the store carry the numbers of both enums: new ones go to the end. */
 enum caller_resource {
@@ -87,23 +87,7 @@ bool caller_sees(const struct caller *caller, struct slice node, struct slice se
 /* For a check that is shown by itself: its service must be readable, or else its node. */
 bool caller_sees_check(const struct caller *caller, const struct catalog_check *check);
 
-enum caller_error {
-    CALLER_EDENIED = -701,  /* Consul's 403 */
-    CALLER_EMISSING = -702, /* the record that would say which right is needed does not exist */
-};
 /* "Permission denied" or "ACL not found": why caller_may said no. */
 const char *caller_refusal(const struct caller *caller);
-
-/* Writes to the catalog need a right for what they bring, and for what they replace, which is read
- * from `txn`. Each returns 0, CALLER_EDENIED, or CALLER_EMISSING with Consul's text in `err`. */
-int caller_vet_register(const struct caller *caller, struct store_txn *txn,
-                        const struct catalog_registration *registration, struct errmsg *err);
-int caller_vet_deregister(const struct caller *caller, struct store_txn *txn, struct slice node,
-                          struct slice service_id, struct slice check_id, struct errmsg *err);
-/* Whether all operations of a transaction may run. If not, appends what txn_run would: an error for
- * each that may not. Everybody may get: caller_sees_result filters what comes. */
-bool caller_vet_txn(const struct caller *caller, struct store_txn *txn, struct slice ops,
-                    struct buffer *answer);
-bool caller_sees_result(const struct caller *caller, const struct txn_result *result);
 
 #endif

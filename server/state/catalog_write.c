@@ -514,3 +514,30 @@ int catalog_deregister(struct store_txn *txn, uint64_t index, struct session_sta
     catalog_change_deinit(&change);
     return rc;
 }
+
+/* --- for sessions --- */
+
+static int sessions_node_get(struct store_txn *txn, struct slice node)
+{
+    struct catalog_node found;
+
+    return catalog_node_get(txn, node, &found);
+}
+
+static int sessions_check_get(struct store_txn *txn, struct slice node, struct slice check_id,
+                              bool *critical)
+{
+    struct catalog_check check;
+    const int rc = catalog_check_get(txn, node, check_id, &check);
+
+    if (rc != 0) {
+        return rc;
+    }
+    *critical = catalog_check_is_critical(&check);
+    return 0;
+}
+
+const struct session_catalog catalog_for_sessions = {
+    .node_get = sessions_node_get,
+    .check_get = sessions_check_get,
+};

@@ -2,6 +2,8 @@
 
 #include <assert.h>
 
+#include "server/state/authorize.h"
+#include "server/state/catalog_write.h"
 #include "server/state/cluster_id.h"
 #include "server/state/coordinate.h"
 

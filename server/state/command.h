@@ -16,6 +16,7 @@
 #include "server/state/acl.h"
 #include "server/state/autopilot.h"
 #include "server/state/catalog.h"
+#include "server/state/catalog_write.h"
 #include "server/state/journal.h"
 #include "server/state/restore.h"
 #include "server/state/txn.h"

@@ -3,6 +3,7 @@
 
 /* Between the bytes of commands (command_record.c) and what they do (command.c). */
 
+#include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
 /* A command taken apart; slices are borrowed from its bytes. */

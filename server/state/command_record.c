@@ -2,6 +2,7 @@
 
 #include <endian.h>
 
+#include "server/state/catalog_write.h"
 #include "server/state/command_internal.h"
 #include "server/state/coordinate.h"
 

@@ -3,8 +3,10 @@
 
 #include <assert.h>
 
+#include "kv/kv.h"
 #include "server/state/acl.h"
 #include "server/state/journal.h"
+#include "session/session.h"
 
 enum {
     /* A session that polls for a lock is written down once in this time, unless so many other

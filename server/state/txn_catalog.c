@@ -1,5 +1,6 @@
 /* Operations on nodes, services and checks, with Consul 1.8's texts for what fails. */
 
+#include "server/state/catalog_write.h"
 #include "server/state/txn_internal.h"
 
 /* The text without what the catalog's own endpoint says in front of it. */

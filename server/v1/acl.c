@@ -10,6 +10,7 @@
 
 #include "server/base/random.h"
 #include "server/base/wall.h"
+#include "server/state/authorize.h"
 #include "server/v1/listing.h"
 
 enum {

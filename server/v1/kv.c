@@ -6,6 +6,7 @@
 #include "kv/kv.h"
 #include "kv/list.h"
 #include "server/config/config.h"
+#include "server/state/authorize.h"
 #include "server/v1/v1.h"
 
 /* --- checks --- */

@@ -7,6 +7,7 @@
 #include "server/base/json_decode.h"
 #include "server/config/config.h"
 #include "server/json/catalog_json.h"
+#include "server/state/authorize.h"
 #include "server/state/txn.h"
 #include "server/v1/catalog.h"
 #include "server/v1/v1.h"

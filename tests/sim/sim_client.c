@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "server/state/catalog_write.h"
 #include "session/session.h"
 #include "tests/sim/sim_full.h"
 

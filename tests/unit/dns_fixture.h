@@ -15,6 +15,7 @@
 #include "dns/dns_wire.h"
 #include "kv/store.h"
 #include "server/state/catalog.h"
+#include "server/state/catalog_write.h"
 
 enum {
     DNS_FIXTURE_STORE_BYTES = 64 << 20,

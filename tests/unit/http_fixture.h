@@ -23,6 +23,7 @@
 #include "server/base/random.h"
 #include "server/gossip/events.h"
 #include "server/http/http_internal.h"
+#include "server/state/catalog_write.h"
 #include "server/v1/v1.h"
 #include "session/timers.h"
 

@@ -9,6 +9,7 @@
 #include <cmocka.h>
 
 #include "dns/resolver/dns_resolver.h"
+#include "server/state/catalog_write.h"
 #include "tests/unit/dns_fixture.h"
 
 static struct dns_fixture fixture;

@@ -8,6 +8,7 @@
 
 #include <cmocka.h>
 
+#include "server/state/catalog_write.h"
 #include "tests/unit/agent_fixture.h"
 
 static int setup(void **state)

@@ -10,6 +10,7 @@
 
 #include "tests/unit/http_client.h"
 
+#include "server/state/catalog_write.h"
 #include "server/state/coordinate.h"
 #include "server/v1/listing.h"
 

@@ -14,6 +14,7 @@
 #include "server/mirror/mirror.h"
 #include "server/state/catalog.h"
 #include "server/state/catalog_health.h"
+#include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
 enum { WORDS_MAX = 16, KINDS = DNS_MIRROR_KINDS };

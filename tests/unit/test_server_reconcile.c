@@ -10,6 +10,7 @@
 
 #include "server/gossip/membership.h"
 #include "server/reconcile/reconcile.h"
+#include "server/state/catalog_write.h"
 #include "tests/unit/http_fixture.h"
 
 /* --- a membership that is a list --- */

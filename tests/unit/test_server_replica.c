@@ -11,6 +11,7 @@
 #include <signal.h>
 
 #include "replica_fixture.h"
+#include "server/state/catalog_write.h"
 
 enum { SERVERS = 5 };
 

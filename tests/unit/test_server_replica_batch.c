@@ -12,6 +12,7 @@
 #include <signal.h>
 
 #include "kv/kv.h"
+#include "server/state/catalog_write.h"
 #include "tests/unit/replica_fixture.h"
 
 enum { MANY = 100, TRIES = 50 };

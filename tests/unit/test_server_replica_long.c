@@ -13,6 +13,7 @@
 #include <signal.h>
 
 #include "replica_fixture.h"
+#include "server/state/catalog_write.h"
 
 enum { KEYS = REPLICA_TURN_RECORDS_MAX + 100 };
 

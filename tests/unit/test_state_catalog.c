@@ -1,6 +1,7 @@
 #include "tests/unit/state_fixture.h"
 
 #include "server/state/catalog.h"
+#include "server/state/catalog_write.h"
 
 #define ID1 "deadbeef-0000-4000-8000-00000000abc1"
 #define ID1_UPPER "DEADBEEF-0000-4000-8000-00000000ABC1"

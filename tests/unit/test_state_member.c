@@ -3,6 +3,7 @@
 
 #include "tests/unit/state_fixture.h"
 
+#include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
 #define A "11111111-1111-1111-1111-111111111111"

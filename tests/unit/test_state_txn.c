@@ -2,6 +2,7 @@
 
 #include "tests/unit/state_fixture.h"
 
+#include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
 static const struct uuid sid = {{1, 2, 3, 4}};

@@ -1,0 +1,210 @@
+/* Decides which permissions a catalog write or a transaction needs. The catalog compares names
+ * without regard to case but ACL rules do not, so a write also needs permission for the stored
+ * spelling of a name. */
+
+#include "server/state/authorize.h"
+
+#include <assert.h>
+#include <string.h>
+
+#include "server/state/catalog_write.h"
+
+static bool may_write_service(const struct caller *caller, struct slice name)
+{
+    return caller_may(caller, RESOURCE_SERVICE, name, ACCESS_WRITE);
+}
+
+static bool may_write_node(const struct caller *caller, struct store_txn *txn, struct slice name)
+{
+    struct catalog_node stored;
+
+    return caller_may(caller, RESOURCE_NODE, name, ACCESS_WRITE) &&
+           (catalog_node_get(txn, name, &stored) != STORE_OK ||
+            caller_may(caller, RESOURCE_NODE, stored.name, ACCESS_WRITE));
+}
+
+/* A node that brings another node's id takes that one's place. */
+static bool may_set_node(const struct caller *caller, struct store_txn *txn,
+                         const struct catalog_node *node)
+{
+    struct catalog_node stored;
+
+    return may_write_node(caller, txn, node->name) &&
+           (catalog_node_get_by_id(txn, node->id, &stored) != STORE_OK ||
+            may_write_node(caller, txn, stored.name));
+}
+
+static bool may_set_service(const struct caller *caller, struct store_txn *txn, struct slice node,
+                            const struct catalog_service *service)
+{
+    struct catalog_service stored;
+    const struct slice id = service->id.size > 0 ? service->id : service->name;
+
+    if (catalog_service_get(txn, node, id, &stored) != STORE_OK) {
+        return may_write_service(caller, service->name);
+    }
+    return may_write_service(caller, stored.name) &&
+           (service->name.size == 0 || may_write_service(caller, service->name));
+}
+
+/* `along`: the service that is registered with the check, or NULL. */
+static int vet_check(const struct caller *caller, struct store_txn *txn, struct slice node,
+                     const struct catalog_check *check, const struct catalog_service *along,
+                     struct errmsg *err)
+{
+    const struct slice id = check->id.size > 0 ? check->id : check->name;
+    struct catalog_service service;
+    struct catalog_check stored;
+
+    /* Consul 1.8 does not ask whose check is replaced. Sessions may depend on it. */
+    if (catalog_check_get(txn, node, id, &stored) == STORE_OK &&
+        !may_write_node(caller, txn, node) &&
+        (stored.service_id.size == 0 || !may_write_service(caller, stored.service_name))) {
+        return CALLER_EDENIED;
+    }
+    if (check->service_id.size == 0) {
+        return may_write_node(caller, txn, node) ? 0 : CALLER_EDENIED;
+    }
+    if (along != NULL && slice_equal_nocase(along->id, check->service_id)) {
+        return 0;
+    }
+    if (catalog_service_get(txn, node, check->service_id, &service) != STORE_OK) {
+        return errmsg_set(err, CALLER_EMISSING, "Unknown service '%.*s' for check '%.*s'",
+                          (int)check->service_id.size, check->service_id.data, (int)id.size,
+                          id.data);
+    }
+    return may_write_service(caller, service.name) ? 0 : CALLER_EDENIED;
+}
+
+static bool registration_changes_node(struct store_txn *txn,
+                                      const struct catalog_registration *registration)
+{
+    const struct catalog_node *node = &registration->node;
+    struct catalog_node stored;
+
+    return catalog_node_get(txn, node->name, &stored) != STORE_OK ||
+           (!registration->skip_node_update &&
+            !(slice_equal(node->name, stored.name) && slice_equal(node->id, stored.id) &&
+              slice_equal(node->address, stored.address) &&
+              slice_equal(node->datacenter, stored.datacenter) &&
+              slice_equal(node->tagged_addresses.packed, stored.tagged_addresses.packed) &&
+              slice_equal(node->meta.packed, stored.meta.packed)));
+}
+
+int caller_vet_register(const struct caller *caller, struct store_txn *txn,
+                        const struct catalog_registration *registration, struct errmsg *err)
+{
+    const struct catalog_service *service =
+        registration->has_service ? &registration->service : NULL;
+    const struct slice node = registration->node.name;
+    struct reader it = reader_from(registration->checks);
+    struct catalog_check check;
+    int rc = 0;
+
+    if ((registration_changes_node(txn, registration) &&
+         !may_set_node(caller, txn, &registration->node)) ||
+        (service != NULL && !may_set_service(caller, txn, node, service))) {
+        return CALLER_EDENIED;
+    }
+    for (uint32_t i = 0; rc == 0 && i < registration->check_count; i++) {
+        rc = catalog_check_decode(reader_string(&it), &check)
+                 ? vet_check(caller, txn, node, &check, service, err)
+                 : CALLER_EDENIED;
+    }
+    return rc;
+}
+
+int caller_vet_deregister(const struct caller *caller, struct store_txn *txn, struct slice node,
+                          struct slice service_id, struct slice check_id, struct errmsg *err)
+{
+    struct catalog_service service;
+    struct catalog_check check;
+
+    if (may_write_node(caller, txn, node)) {
+        return 0;
+    }
+    if (service_id.size > 0) {
+        if (catalog_service_get(txn, node, service_id, &service) != STORE_OK) {
+            return errmsg_set(err, CALLER_EMISSING, "Unknown service '%.*s'", (int)service_id.size,
+                              service_id.data);
+        }
+        return may_write_service(caller, service.name) ? 0 : CALLER_EDENIED;
+    }
+    if (check_id.size == 0) {
+        return CALLER_EDENIED;
+    }
+    if (catalog_check_get(txn, node, check_id, &check) != STORE_OK) {
+        return errmsg_set(err, CALLER_EMISSING, "Unknown check '%.*s'", (int)check_id.size,
+                          check_id.data);
+    }
+    return check.service_id.size > 0 && may_write_service(caller, check.service_name)
+               ? 0
+               : CALLER_EDENIED;
+}
+
+/* --- transactions --- */
+
+static bool may_run_op(const struct caller *caller, struct store_txn *txn, const struct txn_op *op)
+{
+    struct errmsg ignored;
+    int rc;
+
+    if (op->verb == TXN_GET || op->verb == TXN_GET_TREE || op->verb == TXN_GET_OR_EMPTY) {
+        return true;
+    }
+    switch (op->kind) {
+    case TXN_KV:
+        return caller_may(caller, RESOURCE_KEY, op->key,
+                          op->verb == TXN_DELETE_TREE           ? ACCESS_WRITE_TREE
+                          : txn_verb_writes(op->kind, op->verb) ? ACCESS_WRITE
+                                                                : ACCESS_READ);
+    case TXN_NODE:
+        return may_set_node(caller, txn, &op->node);
+    case TXN_SERVICE:
+        return may_set_service(caller, txn, op->service.node, &op->service);
+    case TXN_CHECK:
+        rc = vet_check(caller, txn, op->check.node, &op->check, NULL, &ignored);
+        /* An earlier operation may bring the service; that one is judged for itself. */
+        return rc == 0 ||
+               (rc == CALLER_EMISSING && may_write_service(caller, op->check.service_name));
+    }
+    return false;
+}
+
+bool caller_vet_txn(const struct caller *caller, struct store_txn *txn, struct slice ops,
+                    struct buffer *answer)
+{
+    struct reader it = reader_from(ops);
+    struct txn_op op;
+    bool may = true;
+
+    for (uint32_t i = 0; !caller->unrestricted && txn_op_next(&it, &op); i++) {
+        if (may_run_op(caller, txn, &op)) {
+            continue;
+        }
+        if (may) {
+            buffer_put_u8(answer, false);
+        }
+        may = false;
+        buffer_put_u32(answer, i);
+        buffer_put_u8(answer, 1);
+        buffer_put_u8(answer, TXN_PART_PLAIN);
+        buffer_put_string(answer, slice_from_text(caller_refusal(caller)));
+    }
+    return may;
+}
+
+bool caller_sees_result(const struct caller *caller, const struct txn_result *result)
+{
+    switch (result->kind) {
+    case TXN_KV:
+        return caller_may(caller, RESOURCE_KEY, result->entry.key, ACCESS_READ);
+    case TXN_NODE:
+        return caller_may(caller, RESOURCE_NODE, result->node.name, ACCESS_READ);
+    case TXN_SERVICE:
+        return caller_may(caller, RESOURCE_SERVICE, result->service.name, ACCESS_READ);
+    case TXN_CHECK:
+        return caller_sees_check(caller, &result->check);
+    }
+    return false;
+}

@@ -57,7 +57,7 @@ enum store_table {
     STORE_SESSION,    /* uuid bytes -> session (session.h) */
     STORE_SESSION_NODE, /* lower-case node name, NUL, uuid bytes -> empty */
     STORE_SESSION_KEY,  /* uuid bytes, key held -> empty */
-    STORE_NODE,         /* lower-case node name -> node (server/state/catalog.h) */
+    STORE_NODE,         /* lower-case node name -> node (kv/catalog/catalog.h) */
     STORE_NODE_ID,      /* node id text -> lower-case node name */
     STORE_SERVICE,      /* lower-case node name, NUL, service id -> service */
     STORE_SERVICE_NAME, /* lower-case service name, NUL, lower-case node name, NUL, service id ->

@@ -11,10 +11,10 @@
 
 #include "dns/dns.h"
 #include "dns/dns_wire.h"
+#include "kv/acl/caller.h"
+#include "kv/catalog/catalog.h"
 #include "kv/store.h"
 #include "kv/util/slice.h"
-#include "server/state/caller.h"
-#include "server/state/catalog.h"
 
 /* --- zone: a configuration with its names in wire form --- */
 

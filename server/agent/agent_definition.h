@@ -8,11 +8,11 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
 #include "server/json/service_json.h"
-#include "server/state/catalog.h"
 
 /* Where a definition comes from. This decides which member is the id, and how errors begin. */
 enum agent_origin {

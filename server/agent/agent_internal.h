@@ -8,6 +8,7 @@
 #include <stdint.h>
 #include <uv.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
@@ -16,7 +17,6 @@
 #include "server/agent/agent_store.h"
 #include "server/check/probe.h"
 #include "server/check/script.h"
-#include "server/state/catalog.h"
 
 enum {
     AGENT_SERVICES_MAX = 4096,

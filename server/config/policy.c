@@ -5,9 +5,9 @@
 #include <string.h>
 #include <strings.h>
 
+#include "kv/acl/caller.h"
 #include "server/base/json.h"
 #include "server/config/hcl.h"
-#include "server/state/caller.h"
 
 /* The state for parsing one top-level section of a policy, such as key_prefix. */
 struct policy_section {

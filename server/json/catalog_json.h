@@ -7,9 +7,9 @@
 #include <jansson.h>
 #include <stdbool.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
-#include "server/state/catalog.h"
 
 /* {"ID":..,"Node":..,"Address":..,"Datacenter":..,"TaggedAddresses":..,"Meta":..,"CreateIndex":..}
  * A node without a datacenter is in `datacenter`. */

@@ -8,10 +8,10 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/store.h"
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
-#include "server/state/catalog.h"
 #include "server/state/catalog_write.h"
 
 enum {

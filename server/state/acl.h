@@ -4,8 +4,8 @@
 /* Tokens, policies and roles in the store, and the way from a token's secret to its rights
  * (caller.h). Pure. Source of all rules and texts: Consul 1.8, tests/conformance/http-acl. */
 
+#include "kv/acl/caller.h"
 #include "kv/store.h"
-#include "server/state/caller.h"
 
 #define ACL_MANAGEMENT_ID "00000000-0000-0000-0000-000000000001" /* the policy for everything */
 #define ACL_ANONYMOUS_ID "00000000-0000-0000-0000-000000000002"

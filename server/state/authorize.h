@@ -5,7 +5,7 @@
  * write needs, and caller_may decides on each. The rules are those of Consul 1.8, as recorded in
  * tests/conformance/NOTES-security.md. */
 
-#include "server/state/caller.h"
+#include "kv/acl/caller.h"
 #include "server/state/catalog_write.h"
 #include "server/state/txn.h"
 

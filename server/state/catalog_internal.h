@@ -6,7 +6,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "server/state/catalog_key.h"
+#include "kv/catalog/catalog_key.h"
 #include "server/state/catalog_write.h"
 
 /* One catalog write. The tables' indexes and the node's services are settled once, at its end. */

@@ -7,8 +7,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/util/errmsg.h"
-#include "server/state/catalog.h"
 #include "session/session.h"
 
 enum catalog_error {

@@ -9,13 +9,13 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/store.h"
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
 #include "server/state/acl.h"
 #include "server/state/autopilot.h"
-#include "server/state/catalog.h"
 #include "server/state/catalog_write.h"
 #include "server/state/journal.h"
 #include "server/state/restore.h"

@@ -10,9 +10,9 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "kv/acl/caller.h"
+#include "kv/catalog/catalog.h"
 #include "kv/witness.h"
-#include "server/state/caller.h"
-#include "server/state/catalog.h"
 
 enum {
     JOURNAL_BYTES_MAX = 16 * 1024 * 1024, /* of the journal in the store: the oldest entries go */

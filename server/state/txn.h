@@ -7,11 +7,11 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/kv.h"
 #include "kv/store.h"
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
-#include "server/state/catalog.h"
 #include "session/session.h"
 
 enum {

@@ -3,8 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/catalog/catalog.h"
 #include "server/json/catalog_json.h"
-#include "server/state/catalog.h"
 #include "server/v1/catalog.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"

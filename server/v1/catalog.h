@@ -3,8 +3,8 @@
 
 /* PUT /v1/catalog/register and /v1/catalog/deregister. */
 
+#include "kv/catalog/catalog.h"
 #include "server/http/http.h"
-#include "server/state/catalog.h"
 
 void v1_catalog_register(struct http_request *request);
 void v1_catalog_deregister(struct http_request *request);

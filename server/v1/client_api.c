@@ -5,9 +5,9 @@
  * A token that nobody knows sees nothing: after a refusal the agent's DNS would go on naming the
  * last primary that it has heard of. */
 
+#include "kv/catalog/catalog.h"
 #include "server/base/wall.h"
 #include "server/json/catalog_json.h"
-#include "server/state/catalog.h"
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
 #include "server/v1/listing.h"

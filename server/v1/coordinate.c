@@ -8,13 +8,13 @@
 #include <string.h>
 #include <strings.h>
 
+#include "kv/catalog/catalog.h"
 #include "server/base/json_decode.h"
 #include "server/base/log.h"
 #include "server/config/config.h"
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
 #include "server/json/catalog_json.h"
-#include "server/state/catalog.h"
 #include "server/state/coordinate.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"

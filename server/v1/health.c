@@ -1,7 +1,7 @@
 /* /v1/health/...: checks and services with their checks, from the local store. */
 
+#include "kv/catalog/catalog.h"
 #include "server/json/catalog_json.h"
-#include "server/state/catalog.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 

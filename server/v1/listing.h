@@ -8,10 +8,10 @@
  * twice: first all of them, of which only distance and key are kept, then one by one in that
  * order. */
 
+#include "kv/catalog/catalog.h"
+#include "kv/catalog/catalog_health.h"
 #include "server/filter/filter.h"
 #include "server/http/http.h"
-#include "server/state/catalog.h"
-#include "server/state/catalog_health.h"
 #include "server/state/coordinate.h"
 
 enum {

@@ -3,8 +3,8 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "kv/acl/caller.h"
 #include "server/config/policy.h"
-#include "server/state/caller.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

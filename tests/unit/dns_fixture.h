@@ -13,8 +13,8 @@
 
 #include "dns/dns.h"
 #include "dns/dns_wire.h"
+#include "kv/catalog/catalog.h"
 #include "kv/store.h"
-#include "server/state/catalog.h"
 #include "server/state/catalog_write.h"
 
 enum {

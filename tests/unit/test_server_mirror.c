@@ -11,9 +11,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "kv/catalog/catalog.h"
+#include "kv/catalog/catalog_health.h"
 #include "server/mirror/mirror.h"
-#include "server/state/catalog.h"
-#include "server/state/catalog_health.h"
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
 

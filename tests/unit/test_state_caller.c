@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "server/state/caller.h"
+#include "kv/acl/caller.h"
 
 enum { RULES = 12, NAME_BYTES = 5 };
 

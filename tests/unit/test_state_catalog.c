@@ -1,6 +1,6 @@
 #include "tests/unit/state_fixture.h"
 
-#include "server/state/catalog.h"
+#include "kv/catalog/catalog.h"
 #include "server/state/catalog_write.h"
 
 #define ID1 "deadbeef-0000-4000-8000-00000000abc1"

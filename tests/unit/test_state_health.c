@@ -2,7 +2,7 @@
 
 #include "tests/unit/state_fixture.h"
 
-#include "server/state/catalog_health.h"
+#include "kv/catalog/catalog_health.h"
 #include "server/state/catalog_write.h"
 
 static void register_check(struct store_txn *txn, const char *node, const char *service_id,

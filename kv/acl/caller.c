@@ -1,4 +1,4 @@
-#include "server/state/caller.h"
+#include "kv/acl/caller.h"
 
 #include <assert.h>
 #include <stdlib.h>

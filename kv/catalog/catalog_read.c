@@ -2,8 +2,8 @@
 
 #include <assert.h>
 
+#include "kv/catalog/catalog_key.h"
 #include "kv/util/uuid.h"
-#include "server/state/catalog_key.h"
 
 /* --- keys --- */
 

@@ -1,5 +1,5 @@
-#ifndef SERVER_STATE_CATALOG_H
-#define SERVER_STATE_CATALOG_H
+#ifndef KV_CATALOG_CATALOG_H
+#define KV_CATALOG_CATALOG_H
 
 /* The catalog: nodes, the services on them, and checks, with Consul 1.8's rules and indexes
  * (conformance NOTES, section "Catalog, health, agent"). Pure, like kv.h: reads run in any

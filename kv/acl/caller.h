@@ -1,5 +1,5 @@
-#ifndef SERVER_STATE_CALLER_H
-#define SERVER_STATE_CALLER_H
+#ifndef KV_ACL_CALLER_H
+#define KV_ACL_CALLER_H
 
 /* Who asks for something, and what they may read or write. caller_may is the one function that
  * judges; the others here say which questions a record or a write puts to it. Pure.
@@ -9,9 +9,9 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
-#include "server/state/catalog.h"
 
 /* Policies in the store carry the numbers of both enums: new ones go to the end. */
 enum caller_resource {

@@ -1,5 +1,5 @@
-#ifndef SERVER_STATE_CATALOG_KEY_H
-#define SERVER_STATE_CATALOG_KEY_H
+#ifndef KV_CATALOG_CATALOG_KEY_H
+#define KV_CATALOG_CATALOG_KEY_H
 
 /* The layout of the catalog in the store: composed keys, scans over them, and the names of the
  * index records. The catalog's readers and its writers in server/state share these. */
@@ -7,7 +7,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 
-#include "server/state/catalog.h"
+#include "kv/catalog/catalog.h"
 
 /* Service name, node, service id, and a NUL after each of the first two. */
 enum { CATALOG_KEY_BYTES_MAX = 3 * CATALOG_NAME_BYTES_MAX + 2 };

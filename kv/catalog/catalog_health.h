@@ -1,5 +1,5 @@
-#ifndef SERVER_STATE_CATALOG_HEALTH_H
-#define SERVER_STATE_CATALOG_HEALTH_H
+#ifndef KV_CATALOG_CATALOG_HEALTH_H
+#define KV_CATALOG_CATALOG_HEALTH_H
 
 /* The checks that say whether an instance of a service is healthy, in the order in which Consul's
  * Health.ServiceNodes answers with them. Pure. */
@@ -7,10 +7,10 @@
 #include <stdbool.h>
 #include <stddef.h>
 
+#include "kv/catalog/catalog.h"
 #include "kv/store.h"
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
-#include "server/state/catalog.h"
 
 /* Zero to begin with. Keeps the checks of one node: a node may have thousands of instances and
  * checks, and a scan for each instance would take quadratic time. */

@@ -1,4 +1,4 @@
-#include "server/state/catalog_health.h"
+#include "kv/catalog/catalog_health.h"
 
 #include <stdlib.h>
 

@@ -2,7 +2,7 @@
 
 #include <stdlib.h>
 
-#include "server/state/catalog.h"
+#include "kv/catalog/catalog.h"
 #include "server/state/catalog_write.h"
 
 enum { PAIR_WIDTH = 2, TRIPLE_WIDTH = 3 };

@@ -8,7 +8,7 @@ endif()
 
 # A test links everything that its first word names: test_raft_core.c the library raft, and so on; words that
 # are no library of ours link the whole server.
-file(GLOB UNIT_TESTS CONFIGURE_DEPENDS unit/test_*.c)
+file(GLOB_RECURSE UNIT_TESTS CONFIGURE_DEPENDS unit/test_*.c)
 foreach(source IN LISTS UNIT_TESTS)
   get_filename_component(name ${source} NAME_WE)
   string(REGEX MATCH "^test_([a-z]+)" _ ${name})

@@ -4,6 +4,7 @@
 After `<!-- regressions -->`, the last column of each row names files and tests in them (`test_x.c` `a_test`, `another`; ...) and
 deliberate defects (mutant `a_defect`). A test in C must be in its program's list, one in Python a function, a defect in the table.
 Prints one line per fault; the last line is "N passed, M failed" (names)."""
+import glob
 import os
 import re
 import sys
@@ -17,10 +18,10 @@ FOLDERS = {".c": "unit", ".py": "e2e"}
 
 def names_of_file(name):
     """The tests in a file; None: there is no such file."""
-    path = os.path.join(TESTS, FOLDERS[os.path.splitext(name)[1]], name)
-    if not os.path.exists(path):
+    paths = glob.glob(os.path.join(TESTS, FOLDERS[os.path.splitext(name)[1]], "**", name), recursive=True)
+    if not paths:
         return None
-    with open(path, encoding="utf-8") as file:
+    with open(paths[0], encoding="utf-8") as file:
         text = file.read()
     if name.endswith(".py"):
         return set(re.findall(r"^def (test_\w+)", text, re.M))

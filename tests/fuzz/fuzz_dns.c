@@ -5,7 +5,7 @@
 #include <stdint.h>
 
 #include "dns/resolver/dns_resolver.h"
-#include "tests/unit/dns_fixture.h"
+#include "tests/unit/support/dns_fixture.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

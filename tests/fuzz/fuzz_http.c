@@ -1,7 +1,7 @@
 /* Bytes as a client would send them, in two pieces, into a connection without a socket: through
  * framing, parsing, routing and the handlers of KV, sessions and status, down to the store. */
 
-#include "tests/unit/http_fixture.h"
+#include "tests/unit/support/http_fixture.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

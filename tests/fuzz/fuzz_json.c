@@ -6,7 +6,7 @@
 #include "server/agent/agent_definition.h"
 #include "server/agent/agent_internal.h"
 #include "server/v1/agent.h"
-#include "tests/unit/http_fixture.h"
+#include "tests/unit/support/http_fixture.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-#include "tests/unit/stream_fixture.h"
+#include "tests/unit/support/stream_fixture.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

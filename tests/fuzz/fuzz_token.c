@@ -1,7 +1,7 @@
 /* Any bytes as a token, in each of its three places: they write nothing. Then the same bytes as the
  * body of a token, a policy and a role, from one who may. */
 
-#include "tests/unit/http_fixture.h"
+#include "tests/unit/support/http_fixture.h"
 
 #include "server/base/random.h"
 

@@ -1,0 +1,400 @@
+/* The responder on a store that holds only what was asked for: who asks first waits until it has
+ * come, and everything that an answer needs is asked for, one after the other. */
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+#include <netinet/in.h>
+#include <poll.h>
+#include <pthread.h>
+#include <sys/socket.h>
+
+#include "dns/transport/dns_server_internal.h"
+#include "tests/unit/support/dns_fixture.h"
+
+enum { WAIT_MS = 60000, SILENCE_MS = 60, START_TRIES = 20 };
+
+static struct dns_fixture fixture;
+static struct dns_server *server;
+
+/* --- a mirror whose owner is the test --- */
+
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+static char wants[256]; /* "service web, node db, " */
+static unsigned want_count;
+
+static struct slice mirror_key(char out[300], enum dns_mirror_kind kind, struct slice name)
+{
+    static const char *const kinds[] = {"service", "node", "address"};
+    const int size = snprintf(out, 300, "%s %.*s", kinds[kind], (int)name.size, name.data);
+
+    return slice_from(out, (size_t)size);
+}
+
+static bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
+                        struct dns_mirrored *out)
+{
+    char key[300];
+    struct slice value;
+
+    if (store_get(txn, STORE_SETTING, mirror_key(key, kind, name), &value) != 0) {
+        return false;
+    }
+    *out = (struct dns_mirrored){.name = value};
+    return true;
+}
+
+static void mirror_want(void *context, enum dns_mirror_kind kind, struct slice name)
+{
+    char key[300];
+
+    (void)context;
+    (void)mirror_key(key, kind, name);
+    pthread_mutex_lock(&lock);
+    if (strlen(wants) + strlen(key) + 3 < sizeof(wants)) {
+        strcat(strcat(wants, key), ", ");
+    }
+    want_count++;
+    pthread_mutex_unlock(&lock);
+}
+
+/* Waits until so many names have been wanted; they are `expected`. */
+static void expect_wants(unsigned count, const char *expected)
+{
+    unsigned seen = 0;
+
+    for (int i = 0; i < WAIT_MS && seen < count; i++) {
+        pthread_mutex_lock(&lock);
+        seen = want_count;
+        pthread_mutex_unlock(&lock);
+        if (seen < count) {
+            (void)poll(NULL, 0, 1);
+        }
+    }
+    pthread_mutex_lock(&lock);
+    assert_int_equal(want_count, count);
+    if (expected != NULL) {
+        assert_string_equal(wants, expected);
+    }
+    pthread_mutex_unlock(&lock);
+}
+
+/* The store has all of the subject from now on. */
+static void mirror_fill(enum dns_mirror_kind kind, const char *name, const char *value)
+{
+    char key[300];
+
+    dns_fixture_begin(&fixture);
+    assert_int_equal(store_put(&fixture.txn, STORE_SETTING,
+                               mirror_key(key, kind, slice_from_text(name)),
+                               slice_from_text(value)),
+                     0);
+    dns_fixture_commit(&fixture);
+    dns_server_mirrored(server);
+}
+
+/* --- clients --- */
+
+/* The SOA record behind it has the time in it. */
+#define NXDOMAIN "NXDOMAIN aa rd|ns consul 0 SOA ns.consul hostmaster.consul"
+
+static void start(uint64_t wait_ms)
+{
+    struct errmsg err = {""};
+    const struct dns_mirror mirror = {.find = mirror_find, .want = mirror_want, .wait_ms = wait_ms};
+    const struct dns_options options = {.store = fixture.store,
+                                        .config = &fixture.config,
+                                        .addresses = {"127.0.0.1"},
+                                        .address_count = 1,
+                                        .seed = 1,
+                                        .mirror = &mirror};
+    int rc = -1;
+
+    wants[0] = '\0';
+    want_count = 0;
+    for (int tries = 0; rc != 0 && tries < START_TRIES; tries++) {
+        rc = dns_server_start(&options, &server, &err);
+    }
+    assert_int_equal(rc, 0);
+}
+
+static int client_open(int type)
+{
+    const struct timeval wait = {.tv_sec = WAIT_MS / 1000};
+    const struct sockaddr_in address = {.sin_family = AF_INET,
+                                        .sin_port = htons(dns_server_port(server)),
+                                        .sin_addr = {htonl(INADDR_LOOPBACK)}};
+    const int fd = socket(AF_INET, type | SOCK_CLOEXEC, 0);
+
+    assert_true(fd >= 0);
+    assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &wait, sizeof(wait)), 0);
+    assert_int_equal(connect(fd, (const struct sockaddr *)&address, sizeof(address)), 0);
+    return fd;
+}
+
+static void ask(int fd, int type, const char *question)
+{
+    uint8_t query[2 + DNS_UDP_BYTES_DEFAULT];
+    const size_t size = dns_fixture_query(question, 0, query + 2, sizeof(query) - 2);
+    const size_t head = type == SOCK_STREAM ? 2 : 0;
+
+    query[0] = (uint8_t)(size >> 8);
+    query[1] = (uint8_t)size;
+    assert_int_equal(send(fd, query + 2 - head, size + head, MSG_NOSIGNAL), size + head);
+}
+
+static void expect(int fd, int type, const char *expected)
+{
+    static uint8_t answer[DNS_MESSAGE_BYTES_MAX];
+    struct buffer text = {0};
+
+    if (type == SOCK_STREAM) {
+        assert_int_equal(recv(fd, answer, 2, MSG_WAITALL), 2);
+    }
+    const ssize_t size = recv(fd, answer, sizeof(answer), 0);
+
+    assert_true(size > 0);
+    dns_fixture_print(answer, (size_t)size, &text);
+    if (strcmp(expected, NXDOMAIN) == 0) {
+        text.data[strlen(NXDOMAIN)] = '\0';
+    }
+    assert_string_equal(text.data, expected);
+    buffer_deinit(&text);
+}
+
+static bool is_silent(int fd)
+{
+    struct pollfd wait = {.fd = fd, .events = POLLIN};
+
+    return poll(&wait, 1, SILENCE_MS) == 0;
+}
+
+/* --- tests --- */
+
+/* What the catalog has under other names does not answer for one that was not mirrored yet. */
+static void a_first_question_waits_for_its_service(void **state)
+{
+    static const int types[] = {SOCK_DGRAM, SOCK_STREAM};
+    static const char *const services[] = {"udp", "tcp"};
+    char question[64], expected[128], all[64];
+
+    (void)state;
+    start(WAIT_MS);
+    for (unsigned i = 0; i < 2; i++) {
+        const int fd = client_open(types[i]);
+
+        (void)snprintf(question, sizeof(question), "%s.service.consul A", services[i]);
+        (void)snprintf(expected, sizeof(expected),
+                       "NOERROR aa rd|an %s.service.consul 0 A 10.0.0.7", services[i]);
+        (void)snprintf(all, sizeof(all), i == 0 ? "service udp, " : "service udp, service tcp, ");
+        ask(fd, types[i], question);
+        expect_wants(i + 1, all);
+        dns_fixture_register(&fixture, &(struct dns_fixture_entry){.node = "n7",
+                                                                   .address = "10.0.0.7",
+                                                                   .service = services[i]});
+        dns_server_mirrored(server); /* Something has come, but not all of this. */
+        assert_true(is_silent(fd));
+        mirror_fill(DNS_MIRROR_SERVICE, services[i], "");
+        expect(fd, types[i], expected);
+        ask(fd, types[i], question);
+        expect(fd, types[i], expected);
+        expect_wants(i + 1, all);
+        (void)close(fd);
+    }
+}
+
+/* That there is none is known, too. */
+static void what_does_not_exist_is_known_as_well(void **state)
+{
+    (void)state;
+    start(WAIT_MS);
+    mirror_fill(DNS_MIRROR_SERVICE, "nobody", "");
+    mirror_fill(DNS_MIRROR_NODE, "nobody", "");
+    const int fd = client_open(SOCK_DGRAM);
+
+    ask(fd, SOCK_DGRAM, "nobody.service.consul A");
+    expect(fd, SOCK_DGRAM, NXDOMAIN);
+    ask(fd, SOCK_DGRAM, "nobody.node.consul A");
+    expect(fd, SOCK_DGRAM, NXDOMAIN);
+    expect_wants(0, "");
+    (void)close(fd);
+}
+
+/* A service at a host name that is a node's, whose own address is another service's name. */
+static void every_name_on_the_way_is_asked_for(void **state)
+{
+    (void)state;
+    start(WAIT_MS);
+    dns_fixture_register(&fixture,
+                         &(struct dns_fixture_entry){.node = "far",
+                                                     .address = "10.0.0.9",
+                                                     .service = "chain",
+                                                     .service_address = "alias.node.consul"});
+    dns_fixture_register(
+        &fixture, &(struct dns_fixture_entry){.node = "alias", .address = "end.service.consul"});
+    dns_fixture_register(&fixture, &(struct dns_fixture_entry){
+                                       .node = "far", .address = "10.0.0.9", .service = "end"});
+    const int fd = client_open(SOCK_DGRAM);
+
+    ask(fd, SOCK_DGRAM, "chain.service.consul A");
+    expect_wants(1, "service chain, ");
+    mirror_fill(DNS_MIRROR_SERVICE, "chain", "");
+    expect_wants(2, "service chain, node alias, ");
+    mirror_fill(DNS_MIRROR_NODE, "alias", "alias");
+    expect_wants(3, "service chain, node alias, service end, ");
+    mirror_fill(DNS_MIRROR_SERVICE, "end", "");
+    expect(fd, SOCK_DGRAM,
+           "NOERROR aa rd|an alias.node.consul 0 CNAME end.service.consul"
+           "|an chain.service.consul 0 CNAME alias.node.consul"
+           "|an end.service.consul 0 A 10.0.0.9");
+    /* Name servers are a service, too. */
+    ask(fd, SOCK_DGRAM, "consul NS");
+    expect_wants(4, "service chain, node alias, service end, service consul, ");
+    mirror_fill(DNS_MIRROR_SERVICE, "consul", "");
+    expect(fd, SOCK_DGRAM, "NOERROR aa rd");
+    (void)close(fd);
+}
+
+/* "ab12.node.consul" is the node whose id begins so: the owner says which it is. */
+static void a_node_is_known_by_its_id(void **state)
+{
+    (void)state;
+    start(WAIT_MS);
+    dns_fixture_register(&fixture,
+                         &(struct dns_fixture_entry){.node = "n1", .address = "10.0.0.1"});
+    mirror_fill(DNS_MIRROR_NODE, "ab12", "n1");
+    const int fd = client_open(SOCK_DGRAM);
+
+    ask(fd, SOCK_DGRAM, "ab12.node.consul A");
+    expect(fd, SOCK_DGRAM, "NOERROR aa rd|an ab12.node.consul 0 A 10.0.0.1");
+    (void)close(fd);
+}
+
+static void addresses_have_the_names_that_the_owner_says(void **state)
+{
+    (void)state;
+    start(WAIT_MS);
+    const int fd = client_open(SOCK_DGRAM);
+
+    ask(fd, SOCK_DGRAM, "1.2.0.10.in-addr.arpa PTR");
+    expect_wants(1, "address 10.0.2.1, ");
+    mirror_fill(DNS_MIRROR_ADDRESS, "10.0.2.1", "n21");
+    expect(fd, SOCK_DGRAM, "NOERROR aa rd|an 1.2.0.10.in-addr.arpa 0 PTR n21.node.dc1.consul");
+    mirror_fill(DNS_MIRROR_ADDRESS, "10.0.2.2", "");
+    ask(fd, SOCK_DGRAM, "2.2.0.10.in-addr.arpa PTR");
+    expect(fd, SOCK_DGRAM, "SERVFAIL rd ra");
+    (void)close(fd);
+}
+
+/* With nobody in reach a question fails, in time for its client to hear of it. */
+static void a_wait_has_an_end(void **state)
+{
+    (void)state;
+    start(50);
+    const int fd = client_open(SOCK_DGRAM);
+
+    ask(fd, SOCK_DGRAM, "never.service.consul A");
+    expect(fd, SOCK_DGRAM, "SERVFAIL aa rd");
+    expect_wants(1, "service never, ");
+    (void)close(fd);
+}
+
+/* One client cannot take all places, and what cannot wait fails at once. */
+static void what_waits_has_a_bound(void **state)
+{
+    char question[64];
+
+    (void)state;
+    start(WAIT_MS);
+    const int fd = client_open(SOCK_DGRAM);
+
+    for (unsigned i = 0; i < DNS_PARKED_PER_CLIENT_MAX; i++) {
+        (void)snprintf(question, sizeof(question), "random%u.service.consul A", i);
+        ask(fd, SOCK_DGRAM, question);
+        expect_wants(i + 1, NULL);
+    }
+    ask(fd, SOCK_DGRAM, "toomany.service.consul A");
+    expect(fd, SOCK_DGRAM, "SERVFAIL aa rd");
+    (void)close(fd);
+}
+
+static void who_leaves_waits_no_more(void **state)
+{
+    (void)state;
+    start(WAIT_MS);
+    const int leaver = client_open(SOCK_STREAM);
+    const int fd = client_open(SOCK_DGRAM);
+    const struct linger reset = {.l_onoff = 1};
+
+    ask(leaver, SOCK_STREAM, "left.service.consul A");
+    expect_wants(1, "service left, ");
+    assert_int_equal(setsockopt(leaver, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)), 0);
+    (void)close(leaver);
+    ask(fd, SOCK_DGRAM, "left.service.consul A");
+    expect_wants(2, NULL);
+    mirror_fill(DNS_MIRROR_SERVICE, "left", "");
+    expect(fd, SOCK_DGRAM, NXDOMAIN);
+    (void)close(fd);
+}
+
+/* The owner keeps what is asked for: also what is answered from what a thread remembers. */
+static void each_question_counts_as_asking(void **state)
+{
+    (void)state;
+    start(WAIT_MS);
+    dns_fixture_register(&fixture, &(struct dns_fixture_entry){
+                                       .node = "n1", .address = "10.0.0.1", .service = "busy"});
+    mirror_fill(DNS_MIRROR_SERVICE, "busy", "");
+    const int fd = client_open(SOCK_DGRAM);
+
+    assert_int_equal(dns_server_asked_s(server, DNS_MIRROR_SERVICE, SLICE_LITERAL("busy")), 0);
+    for (int i = 0; i < 3; i++) {
+        atomic_store(&server->asked[0], 0);
+        for (size_t slot = 0; slot < DNS_ASKED_SLOTS; slot++) {
+            atomic_store(&server->asked[slot], 0);
+        }
+        ask(fd, SOCK_DGRAM, "busy.service.consul A");
+        expect(fd, SOCK_DGRAM, "NOERROR aa rd|an busy.service.consul 0 A 10.0.0.1");
+        assert_int_not_equal(dns_server_asked_s(server, DNS_MIRROR_SERVICE, SLICE_LITERAL("busy")),
+                             0);
+    }
+    (void)close(fd);
+}
+
+static int setup(void **state)
+{
+    (void)state;
+    dns_fixture_open(&fixture);
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    dns_server_stop(server);
+    server = NULL;
+    dns_fixture_close(&fixture);
+    return 0;
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(a_first_question_waits_for_its_service),
+        TEST(what_does_not_exist_is_known_as_well),
+        TEST(every_name_on_the_way_is_asked_for),
+        TEST(a_node_is_known_by_its_id),
+        TEST(addresses_have_the_names_that_the_owner_says),
+        TEST(a_wait_has_an_end),
+        TEST(what_waits_has_a_bound),
+        TEST(who_leaves_waits_no_more),
+        TEST(each_question_counts_as_asking),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,120 @@
+/* Listings in steps: what a step leaves, the next one takes up. */
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <string.h>
+
+#include <cmocka.h>
+
+#include "kv/list.h"
+#include "tests/unit/support/kv_fixture.h"
+
+enum { ENTRIES = KV_LIST_COUNT_MAX + 10, KEY_BYTES = 600 };
+
+/* Writes d/00000/..., d/00001/..., then e, each at the next index, and deletes the first one.
+ * Returns the index of the deletion. The keys are longer than those that LMDB takes. */
+static uint64_t write_entries(struct store_txn *txn)
+{
+    char key[KEY_BYTES + 1];
+    bool changed;
+    uint64_t index = 0;
+
+    while (index < ENTRIES) {
+        (void)snprintf(key, sizeof(key), "d/%05d/%0*d", (int)index, KEY_BYTES - 8, 0);
+        check_ok(kv_set(txn, ++index, text(key), text("v"), 0, &changed));
+    }
+    check_ok(kv_set(txn, ++index, text("e"), text("v"), 0, &changed));
+    (void)snprintf(key, sizeof(key), "d/%05d/%0*d", 0, KEY_BYTES - 8, 0);
+    check_ok(kv_delete(txn, ++index, text(key)));
+    return index;
+}
+
+/* Lists what is below `prefix`, the names into `names`, each with a space behind it. */
+static void list_all(struct store_txn *txn, const char *prefix, struct buffer *names,
+                     size_t *entries, size_t *steps, uint64_t *index)
+{
+    struct buffer last = {0};
+    struct buffer name = {0};
+    bool listed = false;
+    bool done = false;
+
+    *entries = *steps = 0;
+    *index = 0;
+    for (; !listed; ++*steps) {
+        struct kv_list list;
+        struct kv_entry entry;
+        int rc;
+
+        check_ok(kv_list_begin(&list, txn, text(prefix), &last));
+        while ((rc = kv_list_next(&list, &entry, index)) == STORE_OK) {
+            ++*entries;
+            if (kv_list_name(&name, entry.key, text(prefix), text("/"))) {
+                buffer_append_slice(names, buffer_slice(&name));
+                buffer_append_char(names, ' ');
+            }
+            if (kv_list_full(&list)) {
+                break;
+            }
+        }
+        check_ok(kv_list_end(&list, rc, &last, &listed));
+    }
+    while (!done) {
+        check_ok(kv_list_index(txn, text(prefix), &last, index, &done));
+    }
+    buffer_append_char(names, '\0');
+    buffer_deinit(&last);
+    buffer_deinit(&name);
+}
+
+static void steps_miss_and_repeat_nothing(void **state)
+{
+    static const struct {
+        const char *prefix;
+        size_t entries, steps;
+        const char *names; /* NULL: too many to compare */
+        int before;        /* how far the index is below that of the deletion */
+    } lists[] = {
+        {"", ENTRIES, 2, "d/ e ", 0},
+        {"d", ENTRIES - 1, 2, "d/ ", 0},
+        {"d/", ENTRIES - 1, 2, NULL, 0},
+        {"d/00001", 1, 1, "d/00001/ ", ENTRIES},
+        {"e", 1, 1, "e ", 1},
+        {"none", 0, 1, "", 0},
+    };
+    struct fixture fixture;
+    struct store_txn txn;
+
+    (void)state;
+    fixture_init(&fixture);
+    check_ok(store_write_begin(fixture.store, &txn));
+    const uint64_t deleted = write_entries(&txn);
+
+    for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++) {
+        struct buffer names = {0};
+        size_t entries;
+        size_t steps;
+        uint64_t index;
+
+        list_all(&txn, lists[i].prefix, &names, &entries, &steps, &index);
+        assert_int_equal(entries, lists[i].entries);
+        assert_int_equal(steps, lists[i].steps);
+        assert_int_equal(index, deleted - (uint64_t)lists[i].before);
+        if (lists[i].names != NULL) {
+            assert_string_equal(names.data, lists[i].names);
+        }
+        buffer_deinit(&names);
+    }
+    store_write_abort(&txn);
+    fixture_deinit(&fixture);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(steps_miss_and_repeat_nothing),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,369 @@
+/* How commands reach their server, and what they say when they cannot. */
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include <arpa/inet.h>
+#include <fcntl.h>
+#include <openssl/pem.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/resource.h>
+#include <sys/socket.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "kv/util/slice.h"
+#include "server/cli/cli.h"
+#include "server/cli/cli_client.h"
+#include "tests/unit/support/tls_fixture.h"
+
+/* A command that was called with options that name a server; a value of NULL is none. */
+static void name_server(struct cli_call *call, const char *const pairs[][2], size_t count)
+{
+    static const struct cli_command command = {.name = "test"};
+
+    *call = (struct cli_call){.command = &command};
+    for (size_t i = 0; i < count; i++) {
+        const struct cli_option *option = cli_client_options;
+
+        while (strcmp(option->name, pairs[i][0]) != 0) {
+            option++;
+        }
+        if (pairs[i][1] != NULL) {
+            call->given[call->given_count++] = (struct cli_given){option, pairs[i][1]};
+        }
+    }
+}
+
+static void ask(const char *address, struct errmsg *err)
+{
+    const char *const pairs[][2] = {{"http-addr", address}};
+    struct cli_answer answer = {0};
+    struct cli_call call;
+
+    name_server(&call, pairs, 1);
+    assert_int_equal(cli_ask(&call, "GET", "/v1/kv/a", SLICE_EMPTY, &answer, err), -1);
+    buffer_deinit(&answer.body);
+}
+
+static void a_socket_that_cannot_be_reached_is_named_with_the_reason(void **state)
+{
+    static const struct {
+        const char *path;
+        size_t more; /* letters behind it */
+        const char *reason;
+    } cases[] = {
+        {"/nowhere/", 10, "connect: no such file or directory"},
+        {"/nowhere/", 98, "connect: no such file or directory"}, /* the longest that fits */
+        {"/nowhere/", 99, "connect: name too long"},
+        {"/nowhere/", 180, "connect: name too long"},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        char address[256];
+        struct errmsg err = {""};
+        int size = snprintf(address, sizeof(address), "unix://%s", cases[i].path);
+
+        memset(address + size, 'a', cases[i].more);
+        address[(size_t)size + cases[i].more] = 0;
+        ask(address, &err);
+        if (strstr(err.text, cases[i].reason) == NULL ||
+            strstr(err.text, "dial unix /nowhere/aaa") == NULL) {
+            fail_msg("%zu: %s", i, err.text);
+        }
+    }
+}
+
+/* Symptom: "connect: Success". */
+static void a_socket_that_cannot_be_made_is_told_with_the_reason(void **state)
+{
+    struct rlimit limit;
+    struct errmsg err = {""};
+
+    (void)state;
+    assert_int_equal(getrlimit(RLIMIT_NOFILE, &limit), 0);
+    const struct rlimit none = {.rlim_cur = 0, .rlim_max = limit.rlim_max};
+
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &none), 0);
+    ask("127.0.0.1:1", &err);
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &limit), 0);
+    assert_non_null(strstr(err.text, "too many open files"));
+}
+
+/* Go's ways to write an address. */
+static void an_address_is_taken_apart_as_in_go(void **state)
+{
+    static const struct {
+        const char *address, *expected;
+    } cases[] = {
+        {"[::1%nowhere0]", "lookup ::1%nowhere0: "}, /* no port: 80 */
+        {":1", "dial tcp :1: connect: connection refused"},
+        {"http://127.0.0.1:1", "dial tcp 127.0.0.1:1: connect: connection refused"},
+        {"tcp://127.0.0.1:1", "Unknown protocol scheme: tcp"},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct errmsg err = {""};
+
+        ask(cases[i].address, &err);
+        if (strstr(err.text, cases[i].expected) == NULL) {
+            fail_msg("%s: %s", cases[i].address, err.text);
+        }
+    }
+}
+
+/* Symptom: -cleanup-dead-servers=1 was no value, and a number beyond 64 bits the largest of them.
+ * What is taken fails here only since there is no server. */
+static void autopilot_takes_the_values_that_go_takes(void **state)
+{
+    static char address[] = "-http-addr=unix:///nowhere";
+    static char program[] = "consul", group[] = "operator", kind[] = "autopilot";
+    static char set[] = "set-config";
+    static const struct {
+        const char *flag;
+        bool taken;
+    } cases[] = {
+        {"-cleanup-dead-servers=1", true},    {"-cleanup-dead-servers=F", true},
+        {"-cleanup-dead-servers=yes", false}, {"-max-trailing-logs=0x10", true},
+        {"-max-trailing-logs=250", true},     {"-max-trailing-logs=-1", false},
+        {"-max-trailing-logs=0x", false},     {"-max-trailing-logs=99999999999999999999", false},
+        {"-last-contact-threshold=5", false}, {"-last-contact-threshold=5s", true},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        char flag[64];
+        char *argv[] = {program, group, kind, set, flag, address};
+        char *text = NULL;
+        size_t size;
+        FILE *errors = stderr;
+
+        (void)snprintf(flag, sizeof(flag), "%s", cases[i].flag);
+        stderr = open_memstream(&text, &size);
+        const int status = cli_run(6, argv);
+        (void)fclose(stderr);
+        stderr = errors;
+        assert_int_equal(status, 1);
+        if ((strstr(text, "dial unix") != NULL) != cases[i].taken) {
+            fail_msg("%s: %s", flag, text);
+        }
+        free(text);
+    }
+}
+
+/* --- HTTPS --- */
+
+enum { LONG_BYTES = 3 * 1000 * 1000 };
+
+/* A process that answers in TLS: GET with LONG_BYTES of 'g', PUT with the size of what came. It
+ * wants to see a certificate. */
+struct https {
+    pid_t pid;
+    char address[64];
+    char folder[32], certificate[64], key[64];
+};
+
+static void https_answer(SSL *ssl)
+{
+    static char bytes[LONG_BYTES + 100000];
+    size_t size = 0, count;
+    int head;
+
+    while (SSL_read_ex(ssl, bytes + size, sizeof(bytes) - 1 - size, &count) == 1) {
+        size += count;
+        bytes[size] = 0;
+        if (bytes[0] == 'G' || strcmp(bytes + size - 5, "0\r\n\r\n") == 0) {
+            break;
+        }
+    }
+    if (bytes[0] != 'G') {
+        count = 0;
+        for (size_t i = 0; i < size; i++) {
+            count += bytes[i] == 'p' ? 1 : 0;
+        }
+        head = snprintf(bytes, sizeof(bytes), "HTTP/1.1 200 OK\r\n\r\n%zu", count);
+        (void)SSL_write(ssl, bytes, head);
+    } else {
+        head = snprintf(bytes, sizeof(bytes), "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n",
+                        LONG_BYTES);
+        memset(bytes + head, 'g', LONG_BYTES);
+        (void)SSL_write(ssl, bytes, head + LONG_BYTES);
+    }
+    (void)SSL_shutdown(ssl);
+}
+
+static void https_serve(int listener, SSL_CTX *context)
+{
+    for (;;) {
+        const int fd = accept(listener, NULL, NULL);
+        SSL *ssl = SSL_new(context);
+
+        (void)SSL_set_fd(ssl, fd);
+        if (SSL_accept(ssl) == 1) {
+            https_answer(ssl);
+        }
+        SSL_free(ssl);
+        (void)close(fd);
+    }
+}
+
+static void https_open(struct https *https)
+{
+    struct sockaddr_in name = {.sin_family = AF_INET};
+    socklen_t size = sizeof(name);
+    struct tls_peer peer;
+    const int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+
+    (void)strcpy(https->folder, "/tmp/https-XXXXXX");
+    assert_non_null(mkdtemp(https->folder));
+    (void)snprintf(https->certificate, sizeof(https->certificate), "%s/cert", https->folder);
+    (void)snprintf(https->key, sizeof(https->key), "%s.key", https->folder);
+    tls_peer_open(&peer, "localhost");
+    FILE *file = fopen(https->certificate, "we");
+    assert_int_equal(PEM_write_X509(file, peer.certificate), 1);
+    assert_int_equal(fclose(file), 0);
+    file = fopen(https->key, "we");
+    assert_int_equal(PEM_write_PrivateKey(file, peer.key, NULL, NULL, 0, NULL, NULL), 1);
+    assert_int_equal(fclose(file), 0);
+    assert_int_equal(SSL_CTX_load_verify_file(peer.context, https->certificate), 1);
+    SSL_CTX_set_verify(peer.context, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT, NULL);
+    name.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+    assert_int_equal(bind(listener, (struct sockaddr *)&name, size), 0);
+    assert_int_equal(listen(listener, 8), 0);
+    assert_int_equal(getsockname(listener, (struct sockaddr *)&name, &size), 0);
+    (void)snprintf(https->address, sizeof(https->address), "https://localhost:%u",
+                   (unsigned)ntohs(name.sin_port));
+    https->pid = fork();
+    assert_true(https->pid >= 0);
+    if (https->pid == 0) {
+        (void)signal(SIGPIPE, SIG_IGN);
+        https_serve(listener, peer.context);
+    }
+    (void)close(listener);
+    tls_peer_shut(&peer);
+}
+
+static void https_shut(struct https *https)
+{
+    assert_int_equal(kill(https->pid, SIGKILL), 0);
+    assert_int_equal(waitpid(https->pid, NULL, 0), https->pid);
+    assert_int_equal(unlink(https->certificate), 0);
+    assert_int_equal(unlink(https->key), 0);
+    assert_int_equal(rmdir(https->folder), 0);
+}
+
+static void https_believes_and_shows_what_the_environment_says(void **state)
+{
+    static const struct {
+        const char *name;
+        bool authority, folder, own; /* which files are named */
+        const char *server_name, *verify, *problem;
+    } cases[] = {
+        {"all is known", true, false, true, NULL, NULL, NULL},
+        {"from a folder", false, true, true, NULL, "1", NULL},
+        {"nobody asks", false, false, true, NULL, "false", NULL},
+        {"unknown authority", false, false, true, NULL, NULL, "x509: "},
+        {"another name", true, false, true, "elsewhere", NULL, "x509: "},
+        {"nothing to show", true, false, false, NULL, NULL, "tls: "},
+    };
+    struct https https;
+
+    (void)state;
+    https_open(&https);
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        const char *const pairs[][2] = {
+            {"http-addr", https.address},
+            {"ca-file", cases[i].authority ? https.certificate : NULL},
+            {"client-cert", cases[i].own ? https.certificate : NULL},
+            {"tls-server-name", cases[i].server_name},
+        };
+        struct cli_call call;
+        struct cli_answer answer;
+        struct errmsg err = {""};
+
+        print_message("  %s\n", cases[i].name);
+        name_server(&call, pairs, sizeof(pairs) / sizeof(pairs[0]));
+        (void)setenv("CONSUL_CAPATH", cases[i].folder ? https.folder : "", 1);
+        (void)setenv("CONSUL_CLIENT_KEY", cases[i].own ? https.key : "", 1);
+        (void)setenv("CONSUL_HTTP_SSL_VERIFY", cases[i].verify == NULL ? "" : cases[i].verify, 1);
+        const int rc = cli_ask(&call, "GET", "/", SLICE_EMPTY, &answer, &err);
+        if (cases[i].problem == NULL) {
+            assert_string_equal(err.text, "");
+            assert_int_equal(answer.body.size, LONG_BYTES);
+        } else if (rc == 0 || strstr(err.text, cases[i].problem) == NULL ||
+                   strncmp(err.text, "Get \"https://localhost:", 23) != 0) {
+            fail_msg("%s", err.text);
+        }
+        buffer_deinit(&answer.body);
+    }
+    (void)unsetenv("CONSUL_CAPATH");
+    (void)unsetenv("CONSUL_CLIENT_KEY");
+    (void)unsetenv("CONSUL_HTTP_SSL_VERIFY");
+    https_shut(&https);
+}
+
+static void long_bodies_go_from_and_to_files(void **state)
+{
+    struct https https;
+    struct cli_answer answer;
+    struct errmsg err = {""};
+    char *bytes = malloc(LONG_BYTES);
+    FILE *from = tmpfile(), *to = tmpfile();
+
+    (void)state;
+    https_open(&https);
+    const char *const pairs[][2] = {
+        {"http-addr", https.address},
+        {"ca-file", https.certificate},
+        {"client-cert", https.certificate},
+        {"client-key", https.key},
+    };
+    struct cli_call call;
+
+    name_server(&call, pairs, sizeof(pairs) / sizeof(pairs[0]));
+    memset(bytes, 'p', LONG_BYTES);
+    assert_int_equal(pwrite(fileno(from), bytes, LONG_BYTES, 0), LONG_BYTES);
+    const struct cli_request put = {
+        .method = "PUT", .path = "/", .body_fd = fileno(from), .answer_fd = -1};
+    assert_int_equal(cli_send(&call, &put, &answer, &err), 0);
+    assert_true(slice_equal(buffer_slice(&answer.body), SLICE_LITERAL("3000000")));
+    buffer_deinit(&answer.body);
+
+    const struct cli_request get = {
+        .method = "GET", .path = "/", .body_fd = -1, .answer_fd = fileno(to)};
+    assert_int_equal(cli_send(&call, &get, &answer, &err), 0);
+    assert_int_equal(answer.body.size, 0);
+    buffer_deinit(&answer.body);
+    assert_int_equal(lseek(fileno(to), 0, SEEK_END), LONG_BYTES);
+    assert_int_equal(pread(fileno(to), bytes, LONG_BYTES, 0), LONG_BYTES);
+    for (size_t i = 0; i < LONG_BYTES; i++) {
+        assert_int_equal(bytes[i], 'g');
+    }
+    free(bytes);
+    (void)fclose(from);
+    (void)fclose(to);
+    https_shut(&https);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_socket_that_cannot_be_made_is_told_with_the_reason),
+        cmocka_unit_test(a_socket_that_cannot_be_reached_is_named_with_the_reason),
+        cmocka_unit_test(an_address_is_taken_apart_as_in_go),
+        cmocka_unit_test(autopilot_takes_the_values_that_go_takes),
+        cmocka_unit_test(https_believes_and_shows_what_the_environment_says),
+        cmocka_unit_test(long_bodies_go_from_and_to_files),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,468 @@
+/* A client agent in front of two servers: its clients get the same bytes as from a server, and
+ * notice nothing, or as little as can be, when one dies. */
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "server/forward/upstream.c" /* for its clock */
+#include "tests/unit/support/relay_fixture.h"
+
+#define HEAD_END " HTTP/1.1\r\nHost: x\r\n"
+#define GET(path) "GET " path HEAD_END "\r\n"
+#define PUT(path, size, value) "PUT " path HEAD_END "Content-Length: " size "\r\n\r\n" value
+
+enum { LONG_BYTES = 3 * 1000 * 1000 };
+
+/* What came, without the lines that tell the time. */
+static char *without_dates(const struct client *client)
+{
+    char *text = strdup(client->data == NULL ? "" : client->data);
+    char *at = text;
+
+    while ((at = strstr(at, "Date: ")) != NULL) {
+        memset(at, '-', strcspn(at, "\r"));
+    }
+    return text;
+}
+
+/* Asks, and returns all up to the close. */
+static char *ask(struct relay *relay, uint16_t port, const char *request)
+{
+    struct client client;
+    const uint16_t agent_port = relay->fixture.port;
+
+    relay->fixture.port = port;
+    client_open(&relay->fixture, &client);
+    relay->fixture.port = agent_port;
+    client_send(&relay->fixture, &client, request);
+    client_expect_close(&relay->fixture, &client);
+    char *text = without_dates(&client);
+
+    client_close(&client);
+    return text;
+}
+
+#define LAST "GET /v1/status/leader" HEAD_END "Connection: close\r\n\r\n"
+
+static void test_answers_are_the_servers_bytes(void **state)
+{
+    static const struct {
+        const char *name, *request;
+    } cases[] = {
+        {"read", GET("/v1/kv/a") LAST},
+        {"missing key", GET("/v1/kv/none") LAST},
+        {"raw", GET("/v1/kv/a?raw") GET("/v1/kv/a?raw") LAST},
+        {"listing", GET("/v1/kv/?recurse&pretty") LAST},
+        {"head", "HEAD /v1/kv/a" HEAD_END "\r\n" LAST},
+        {"options", "OPTIONS /v1/kv/a" HEAD_END "\r\n" LAST},
+        {"write", PUT("/v1/kv/b", "3", "abc") GET("/v1/kv/b?raw") LAST},
+        {"chunked write",
+         "PUT /v1/kv/c" HEAD_END
+         "Transfer-Encoding: chunked\r\n\r\n2\r\nxy\r\n1;e=f\r\nz\r\n0\r\n\r\n" GET("/v1/kv/c?raw")
+             LAST},
+        {"delete", "DELETE /v1/kv/b" HEAD_END "\r\n" LAST},
+        {"body that is not wanted", "GET /v1/kv/a" HEAD_END "Content-Length: 3\r\n\r\nabc" LAST},
+        {"unknown session",
+         PUT("/v1/kv/a?acquire=11111111-2222-3333-4444-555555555555", "1", "1") LAST},
+        {"bad parameter", GET("/v1/kv/a?index=x") LAST},
+        {"other method", "PATCH /v1/kv/a" HEAD_END "\r\n" LAST},
+        {"path that is not clean", GET("/v1//status/../kv/a") LAST},
+        {"no endpoint", GET("/v1/nonsense") LAST},
+        {"root", GET("/") LAST},
+        {"http 1.0", "GET /v1/kv/a HTTP/1.0\r\n\r\n"},
+        {"http 1.0, kept", "GET /v1/kv/a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n" LAST},
+        {"gzip", "GET /v1/kv/?recurse" HEAD_END "Accept-Encoding: gzip\r\n\r\n" LAST},
+        {"garbage", "garbage\r\n\r\n"},
+    };
+    struct relay *relay = *state;
+
+    http_fixture_put(&relay->fixture, "a", "1", 1);
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        char *direct = ask(relay, relay->direct_port, cases[i].request);
+        char *relayed = ask(relay, relay->fixture.port, cases[i].request);
+
+        if (strcmp(direct, relayed) != 0 || direct[0] == '\0') {
+            fail_msg("%s: \"%s\", but through the agent \"%s\"", cases[i].name, direct, relayed);
+        }
+        free(direct);
+        free(relayed);
+    }
+}
+
+static void test_long_answer_waits_for_a_slow_client(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    char *value = malloc(LONG_BYTES / 10);
+    struct client client;
+
+    memset(value, 'v', LONG_BYTES / 10);
+    for (int i = 0; i < 10; i++) {
+        char key[8];
+
+        (void)snprintf(key, sizeof(key), "long%d", i);
+        http_fixture_put(fixture, key, value, LONG_BYTES / 10);
+    }
+    free(value);
+    client_open(fixture, &client);
+    client_send(fixture, &client, GET("/v1/kv/long?recurse"));
+    turns(fixture, 100);
+    client_send(fixture, &client, LAST);
+    client_expect_close(fixture, &client);
+    assert_true(client.size > LONG_BYTES / 3 * 4);
+    assert_int_equal(count_text(&client, "\"Key\":\"long"), 10);
+    assert_int_equal(count_text(&client, "127.0.0.1:8300"), 1);
+    client_close(&client);
+}
+
+/* Such bodies pass through; the endpoint keeps them in a file, and then says 404. */
+static void test_long_bodies_pass_through(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    char *body = malloc(LONG_BYTES);
+    struct client client;
+
+    memset(body, 'b', LONG_BYTES);
+    client_open(fixture, &client);
+    client_send(fixture, &client, "PUT /v1/snapshot" HEAD_END "Content-Length: 3000000\r\n\r\n");
+    client_send_bytes(fixture, &client, body, LONG_BYTES);
+    client_expect(fixture, &client, "404 Not Found", 1);
+    client_send(fixture, &client,
+                "PUT /v1/snapshot" HEAD_END "Transfer-Encoding: chunked\r\n\r\n2dc6c0\r\n");
+    client_send_bytes(fixture, &client, body, LONG_BYTES);
+    client_send(fixture, &client, "\r\n0\r\n\r\n" GET("/v1/status/leader"));
+    client_expect(fixture, &client, "404 Not Found", 2);
+    client_expect(fixture, &client, "127.0.0.1:8300", 1);
+    client_close(&client);
+
+    /* Refused before it has come. */
+    client_open(fixture, &client);
+    client_send(fixture, &client, "PUT /v1/kv/large" HEAD_END "Content-Length: 3000000\r\n\r\n");
+    client_send_bytes(fixture, &client, body, LONG_BYTES / 2);
+    client_expect(fixture, &client, "413 Request Entity Too Large", 1);
+    client_close(&client);
+    free(body);
+}
+
+static void test_waiting_query_moves_on_when_its_server_dies(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct client client;
+
+    http_fixture_put(fixture, "a", "1", 1);
+    client_open(fixture, &client);
+    struct relay_server *used = relay_used(relay);
+
+    client_send(fixture, &client, GET("/v1/kv/a?index=1000&wait=60s"));
+    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    relay_kill(used);
+    turn_until(fixture, watch_table_count(fixture->server.watches) == 0);
+    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    assert_ptr_not_equal(relay_used(relay), used);
+    fixture->replica.index = 2000;
+    http_fixture_put(fixture, "a", "2", 1);
+    client_expect(fixture, &client, "\"Value\":\"Mg==\"", 1);
+    assert_int_equal(count_text(&client, "HTTP/1.1"), 1);
+    client_close(&client);
+}
+
+static void on_drained(void *context)
+{
+    *(bool *)context = true;
+}
+
+/* A server that stops in order gives a waiting query back, and finishes what it has begun. */
+static void test_stopping_server_is_not_noticed(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct client waiting, writing;
+    bool drained = false;
+
+    http_fixture_put(fixture, "a", "1", 1);
+    client_open(fixture, &waiting);
+    client_open(fixture, &writing);
+    struct relay_server *used = relay_used(relay);
+
+    client_send(fixture, &waiting, GET("/v1/kv/a?index=1000&wait=60s"));
+    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    fixture->replica.hold = true;
+    client_send(fixture, &writing, PUT("/v1/kv/b", "1", "1"));
+    turn_until(fixture, fixture->replica.first != NULL);
+    http_server_drain(used->http, 60000, on_drained, &drained);
+    turn_until(fixture, relay_used(relay) != used);
+    fixture->replica.hold = false;
+    fake_turn(&fixture->replica.turn);
+    client_expect(fixture, &writing, "\r\n\r\ntrue", 1);
+    turn_until(fixture, drained);
+    relay_kill(used);
+    client_send(fixture, &writing, PUT("/v1/kv/b", "1", "2"));
+    client_expect(fixture, &writing, "\r\n\r\ntrue", 2);
+    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    assert_int_equal(waiting.size, 0);
+    client_close(&waiting);
+    turn_until(fixture, watch_table_count(fixture->server.watches) == 0);
+    client_close(&writing);
+}
+
+/* It may have been done: nobody but the client can know whether to do it again. */
+static void test_write_of_unknown_outcome_is_an_error(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct client writing, renewing;
+
+    client_open(fixture, &writing);
+    client_open(fixture, &renewing);
+    struct relay_server *used = relay_used(relay);
+
+    fixture->replica.hold = true;
+    client_send(fixture, &writing, PUT("/v1/kv/b", "1", "1"));
+    client_send(fixture, &renewing,
+                PUT("/v1/session/renew/11111111-2222-3333-4444-555555555555", "0", ""));
+    turn_until(fixture, fixture->replica.first != NULL && fixture->replica.first->next != NULL);
+    relay_kill(used);
+    client_expect(fixture, &writing, "500 Internal Server Error", 1);
+    client_expect(fixture, &writing, "\r\n\r\nrpc error making call: EOF", 1);
+    fixture->replica.hold = false;
+    fake_turn(&fixture->replica.turn);
+    client_expect(fixture, &renewing, "404 Not Found", 1); /* the next server's answer */
+    assert_int_equal(count_text(&renewing, "HTTP/1.1"), 1);
+    client_close(&writing);
+    client_close(&renewing);
+}
+
+static void test_requests_wait_for_a_server(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct client reading, watching;
+
+    relay_know(relay, 0, 0);
+    client_open(fixture, &reading);
+    client_open(fixture, &watching);
+    client_send(fixture, &reading, PUT("/v1/kv/a", "1", "1"));
+    turns(fixture, 20);
+    relay_know(relay, 1, 1);
+    client_expect(fixture, &reading, "\r\n\r\ntrue", 1);
+
+    relay_know(relay, 0, 0);
+    const uint64_t begin_ms = uv_hrtime() / 1000000;
+
+    client_send(fixture, &watching, GET("/v1/kv/a?index=1&wait=5s"));
+    client_send(fixture, &reading, GET("/v1/kv/a"));
+    client_expect(fixture, &reading, "\r\n\r\nNo known Consul servers", 1);
+    assert_true(uv_hrtime() / 1000000 - begin_ms >= RELAY_HOLD_MS - 5);
+    /* Its client would ask again at once, and again. */
+    client_expect(fixture, &watching, "\r\n\r\nNo known Consul servers", 1);
+    assert_true(uv_hrtime() / 1000000 - begin_ms >= UPSTREAM_HOLD_MS_MIN - 5);
+    client_close(&reading);
+    client_close(&watching);
+}
+
+/* An agent that stops asks for what its waiting clients can be told now. */
+static void test_stopping_agent_answers_waiting_queries(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct client client;
+    bool drained = false;
+
+    http_fixture_put(fixture, "a", "1", 1);
+    client_open(fixture, &client);
+    client_send(fixture, &client, GET("/v1/kv/a?wait=60s&index=1000"));
+    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    http_server_drain(relay->agent, 60000, on_drained, &drained);
+    client_expect(fixture, &client, "\"Value\":\"MQ==\"", 1);
+    turn_until(fixture, drained);
+    client_close(&client);
+}
+
+/* The server is cut off, which the fixture's one replica plays for both: the agent looks elsewhere
+ * once, and stays where it comes. */
+static void test_server_without_a_leader_is_left(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct client client;
+
+    http_fixture_put(fixture, "a", "1", 1);
+    client_open(fixture, &client);
+    client_send(fixture, &client, GET("/v1/kv/a?index=1000&wait=60s"));
+    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    struct relay_server *used = relay_used(relay);
+
+    fixture->replica.failure = REPLICA_ENOLEADER;
+    used->http->leaderless_s = 2; /* It need not take long. */
+    turn_until(fixture, watch_table_count(fixture->server.watches) == 0);
+    fixture->replica.failure = REPLICA_OK;
+    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    assert_ptr_not_equal(relay_used(relay), used);
+    assert_int_equal(client.size, 0);
+    client_close(&client);
+}
+
+static size_t line_count(const struct upstream *upstream)
+{
+    const struct line *line;
+    size_t count = 0;
+
+    LIST_FOREACH(line, &upstream->lines, entry)
+    {
+        count++;
+    }
+    return count;
+}
+
+/* So that agents come back to a server that was away. What waits at the old one stays there. */
+static void test_agents_spread_anew_now_and_then(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct client client;
+
+    http_fixture_put(fixture, "a", "1", 1);
+    client_open(fixture, &client);
+    client_send(fixture, &client, GET("/v1/kv/a?index=1000&wait=60s"));
+    turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    const struct relay_server *used = relay_used(relay);
+
+    while (relay_used(relay) == used) { /* It draws lots, and may stay. */
+        relay->upstream->rebalance_ms = 0;
+        upstream_look(relay->upstream, 0);
+        loop_turn(fixture);
+    }
+    assert_int_equal(line_count(relay->upstream), 2);
+    fixture->replica.index = 2000;
+    http_fixture_put(fixture, "a", "2", 1);
+    client_expect(fixture, &client, "\"Value\":\"Mg==\"", 1);
+    upstream_look(relay->upstream, 0);
+    turn_until(fixture, line_count(relay->upstream) == 1);
+    assert_ptr_not_equal(relay_used(relay), used);
+    client_close(&client);
+}
+
+static void test_a_body_is_told_to_come_by_the_server(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    char *body = calloc(1, LONG_BYTES);
+    struct client client;
+
+    client_open(fixture, &client);
+    client_send(fixture, &client,
+                "PUT /v1/snapshot" HEAD_END
+                "Expect: 100-continue\r\nContent-Length: 3000000\r\n\r\n");
+    client_expect(fixture, &client, "HTTP/1.1 100 Continue\r\n\r\n", 1);
+    client_send_bytes(fixture, &client, body, LONG_BYTES);
+    client_expect(fixture, &client, "404 Not Found", 1);
+    client_send(fixture, &client,
+                "PUT /v1/kv/a" HEAD_END "Expect: 100-continue\r\nContent-Length: 3000000\r\n\r\n");
+    client_expect(fixture, &client, "413 Request Entity Too Large", 1);
+    assert_int_equal(count_text(&client, "100 Continue"), 1);
+    client_close(&client);
+    free(body);
+}
+
+static void test_sessions_are_of_the_agents_node(void **state)
+{
+    struct relay *relay = *state;
+    char *text = ask(relay, relay->fixture.port,
+                     PUT("/v1/session/create", "2", "{}") GET("/v1/session/list")
+                         GET("/v1/agent/self") LAST);
+
+    assert_non_null(strstr(text, "\"Node\":\"node1\""));
+    assert_non_null(strstr(text, "404 Not Found")); /* Only an agent can say it of itself. */
+    free(text);
+}
+
+struct told {
+    unsigned status;
+    uint64_t index;
+    char body[256];
+    bool done;
+};
+
+static void on_told(void *context, const struct upstream_answer *answer)
+{
+    struct told *told = context;
+
+    told->status = answer->status;
+    told->index = answer->index;
+    told->done = true;
+    (void)snprintf(told->body, sizeof(told->body), "%.*s", (int)answer->body.size,
+                   answer->body.data);
+}
+
+static void test_calls_of_the_agent_itself(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct told read = {0}, write = {0}, watch = {0}, late = {0}, large = {0};
+    const struct upstream_request requests[] = {
+        {.method = "PUT", .target = SLICE_LITERAL("/v1/kv/a"), .body = SLICE_LITERAL("hello")},
+        {.method = "GET", .target = SLICE_LITERAL("/v1/kv/a?raw")},
+        {.method = "GET",
+         .target = SLICE_LITERAL("/v1/kv/a?raw&index=5000&wait=60s"),
+         .answer_ms = 65000},
+        {.method = "GET",
+         .target = SLICE_LITERAL("/v1/kv/a?raw&index=9000&wait=60s"),
+         .answer_ms = 100},
+        {.method = "GET", .target = SLICE_LITERAL("/v1/kv/a?raw"), .answer_bytes_max = 100},
+    };
+
+    assert_non_null(upstream_call(relay->upstream, &requests[0], on_told, &write));
+    turn_until(fixture, write.done);
+    assert_int_equal(write.status, 200);
+    assert_string_equal(write.body, "true");
+    assert_non_null(upstream_call(relay->upstream, &requests[1], on_told, &read));
+    assert_non_null(upstream_call(relay->upstream, &requests[2], on_told, &watch));
+    assert_non_null(upstream_call(relay->upstream, &requests[3], on_told, &late));
+    assert_non_null(upstream_call(relay->upstream, &requests[4], on_told, &large));
+    upstream_cancel(upstream_call(relay->upstream, &requests[1], on_told, NULL));
+    turn_until(fixture, read.done && late.done && large.done);
+    assert_int_equal(read.status, 200);
+    assert_string_equal(read.body, "hello");
+    assert_int_equal(read.index, fixture->replica.index);
+    assert_int_equal(late.status, 0);
+    assert_int_equal(large.status, 0);
+    assert_string_equal(large.body, "the server's answer is too long");
+
+    relay_kill(relay_used(relay)); /* The one that waits moves on. */
+    turns(fixture, 20);
+    assert_false(watch.done);
+    fixture->replica.index = 6000;
+    http_fixture_put(fixture, "a", "changed", 7);
+    turn_until(fixture, watch.done);
+    assert_string_equal(watch.body, "changed");
+    assert_int_equal(watch.index, 6001);
+}
+
+#define RELAY_TEST(name) cmocka_unit_test_setup_teardown(name, relay_setup, relay_teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        RELAY_TEST(test_answers_are_the_servers_bytes),
+        RELAY_TEST(test_long_answer_waits_for_a_slow_client),
+        RELAY_TEST(test_long_bodies_pass_through),
+        RELAY_TEST(test_waiting_query_moves_on_when_its_server_dies),
+        RELAY_TEST(test_stopping_server_is_not_noticed),
+        RELAY_TEST(test_write_of_unknown_outcome_is_an_error),
+        RELAY_TEST(test_requests_wait_for_a_server),
+        RELAY_TEST(test_stopping_agent_answers_waiting_queries),
+        RELAY_TEST(test_server_without_a_leader_is_left),
+        RELAY_TEST(test_agents_spread_anew_now_and_then),
+        RELAY_TEST(test_a_body_is_told_to_come_by_the_server),
+        RELAY_TEST(test_sessions_are_of_the_agents_node),
+        RELAY_TEST(test_calls_of_the_agent_itself),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

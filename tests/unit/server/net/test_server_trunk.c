@@ -1,0 +1,423 @@
+/* Many streams on one connection, over the server port on the loopback network: bytes, back
+ * pressure, ends of all kinds, and a peer that dies or only seems to live. */
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdio.h>
+
+#include <cmocka.h>
+
+#include "server/net/port.h"
+#include "server/net/trunk.c" /* for its clock */
+#include "tests/unit/support/stream_fixture.h"
+
+enum { CHANNELS = 20, LONG_BYTES = 1500 * 1000 };
+
+struct side {
+    struct trunks trunks;
+    struct trunk *trunk;
+    struct end ends[CHANNELS];
+    size_t count;
+    bool up, refuses, closed;
+    uint32_t reason; /* of a go away, plus one */
+    const char *down;
+};
+
+struct fixture {
+    uv_loop_t loop;
+    struct port *port;
+    struct side client, server;
+};
+
+static void on_up(struct trunk *trunk)
+{
+    ((struct side *)trunk_host(trunk))->up = true;
+}
+
+/* "dc1." or a refusal. */
+static int on_hello(struct trunk *trunk, struct slice bytes)
+{
+    ((struct side *)trunk_host(trunk))->up = true;
+    return bytes.size < 4 ? 0 : memcmp(bytes.data, "dc1.", 4) == 0 ? 4 : -MUX_OTHER_DATACENTER;
+}
+
+static void on_channel(struct trunk *trunk)
+{
+    struct side *side = trunk_host(trunk);
+
+    if (!side->refuses) {
+        struct end *end = &side->ends[side->count++];
+
+        end->room_bytes = ROOM_BYTES;
+        trunk_accept(trunk, &end->stream, &end_handlers, end);
+        assert_int_equal(stream_read_start(&end->stream), 0);
+    }
+}
+
+static void on_go_away(struct trunk *trunk, uint32_t reason)
+{
+    ((struct side *)trunk_host(trunk))->reason = reason + 1;
+}
+
+static void on_down(struct trunk *trunk, const char *reason)
+{
+    struct side *side = trunk_host(trunk);
+
+    side->down = reason;
+    side->trunk = NULL;
+}
+
+static const struct trunk_handlers handlers = {.on_up = on_up,
+                                               .on_hello = on_hello,
+                                               .on_channel = on_channel,
+                                               .on_go_away = on_go_away,
+                                               .on_down = on_down};
+
+static void take(void *host, struct stream *stream)
+{
+    struct fixture *fixture = host;
+
+    fixture->server.trunk =
+        trunk_take(&fixture->server.trunks, stream, &handlers, &fixture->server);
+    assert_non_null(fixture->server.trunk);
+}
+
+static void dial(struct fixture *fixture, const char *hello)
+{
+    struct sockaddr_storage address;
+
+    assert_int_equal(stream_address("127.0.0.1", port_number(fixture->port), &address), 0);
+    fixture->client.trunk = trunk_connect(&fixture->client.trunks, (struct sockaddr *)&address,
+                                          slice_from_text(hello), &handlers, &fixture->client);
+    assert_non_null(fixture->client.trunk);
+}
+
+static struct fixture *fixture_open(const char *hello)
+{
+    struct fixture *fixture = calloc(1, sizeof(*fixture));
+    struct errmsg err = {""};
+
+    assert_non_null(fixture);
+    assert_int_equal(uv_loop_init(&fixture->loop), 0);
+    trunks_init(&fixture->client.trunks, &fixture->loop);
+    trunks_init(&fixture->server.trunks, &fixture->loop);
+    assert_int_equal(port_new(&fixture->loop, "127.0.0.1", 0, &fixture->port, &err), 0);
+    port_serve(fixture->port, 'A', take, fixture);
+    dial(fixture, hello);
+    loop_until(&fixture->loop,
+               (fixture->client.up || fixture->client.reason != 0) && fixture->server.up);
+    return fixture;
+}
+
+static void on_trunks_closed(struct trunks *trunks)
+{
+    struct side *side = (struct side *)(void *)trunks;
+
+    static_assert(offsetof(struct side, trunks) == 0, "the cast above");
+    side->closed = true;
+}
+
+static void fixture_close(struct fixture *fixture)
+{
+    struct side *sides[] = {&fixture->client, &fixture->server};
+
+    for (size_t i = 0; i < 2; i++) {
+        trunks_close(&sides[i]->trunks, on_trunks_closed);
+        for (size_t j = 0; j < sides[i]->count; j++) {
+            stream_close(&sides[i]->ends[j].stream);
+        }
+    }
+    port_free(fixture->port);
+    assert_int_equal(uv_run(&fixture->loop, UV_RUN_DEFAULT), 0);
+    for (size_t i = 0; i < 2; i++) {
+        assert_true(sides[i]->closed);
+        for (size_t j = 0; j < sides[i]->count; j++) {
+            assert_int_equal(sides[i]->ends[j].closed, 1);
+            buffer_deinit(&sides[i]->ends[j].in);
+        }
+    }
+    assert_int_equal(uv_loop_close(&fixture->loop), 0);
+    free(fixture);
+}
+
+static struct end *open_channel(struct side *side)
+{
+    struct end *end = &side->ends[side->count++];
+
+    end->room_bytes = ROOM_BYTES;
+    assert_true(trunk_open(side->trunk, &end->stream, &end_handlers, end));
+    assert_int_equal(stream_read_start(&end->stream), 0);
+    return end;
+}
+
+static void send_text(struct end *end, const char *text)
+{
+    struct buffer bytes = {0};
+
+    buffer_append_text(&bytes, text);
+    assert_int_equal(stream_send(&end->stream, &bytes), 0);
+}
+
+static void send_long(struct end *end, size_t number)
+{
+    struct buffer bytes = {0};
+
+    for (size_t i = 0; i < LONG_BYTES; i++) {
+        buffer_append_char(&bytes, (char)(i * 13 + number + i / 1000));
+    }
+    assert_int_equal(stream_send(&end->stream, &bytes), 0);
+}
+
+static void check_long(const struct end *end, size_t number)
+{
+    assert_int_equal(end->in.size, LONG_BYTES);
+    for (size_t i = 0; i < LONG_BYTES; i++) {
+        if (end->in.data[i] != (char)(i * 13 + number + i / 1000)) {
+            fail_msg("channel %zu: byte %zu is another one", number, i);
+        }
+    }
+}
+
+static void test_all_channels_carry_long_texts(void **state)
+{
+    struct fixture *fixture = fixture_open("Adc1.");
+    struct side *client = &fixture->client, *server = &fixture->server;
+
+    (void)state;
+    for (size_t i = 0; i < CHANNELS; i++) {
+        send_long(open_channel(client), i);
+        assert_int_equal(stream_shutdown(&client->ends[i].stream), 0);
+    }
+    loop_until(&fixture->loop, server->count == CHANNELS);
+    for (size_t i = 0; i < CHANNELS; i++) {
+        send_long(&server->ends[i], i + 100);
+        assert_int_equal(stream_shutdown(&server->ends[i].stream), 0);
+    }
+    for (size_t i = 0; i < CHANNELS; i++) {
+        loop_until(&fixture->loop, server->ends[i].status != 0 && client->ends[i].status != 0);
+        assert_int_equal(server->ends[i].status, UV_EOF);
+        assert_int_equal(client->ends[i].status, UV_EOF);
+        check_long(&server->ends[i], i);
+        check_long(&client->ends[i], i + 100);
+    }
+    fixture_close(fixture);
+}
+
+/* Who does not read holds up nobody else, and loses nothing. */
+static void test_slow_reader_holds_up_itself_alone(void **state)
+{
+    struct fixture *fixture = fixture_open("Adc1.");
+    struct side *client = &fixture->client, *server = &fixture->server;
+
+    (void)state;
+    struct end *slow = open_channel(client);
+    struct end *fast = open_channel(client);
+
+    stream_read_stop(&slow->stream);
+    loop_until(&fixture->loop, server->count == 2);
+    send_long(&server->ends[0], 0);
+    send_long(&server->ends[1], 1);
+    loop_until(&fixture->loop, fast->in.size == LONG_BYTES);
+    check_long(fast, 1);
+    assert_int_equal(slow->in.size, 0);
+    assert_true(client->trunk->held_bytes <= MUX_WINDOW_BYTES);
+    assert_true(stream_queue_bytes(&server->ends[0].stream) >= LONG_BYTES - MUX_WINDOW_BYTES);
+    slow->stops = true; /* Once in a while, too. */
+    while (slow->in.size < LONG_BYTES) {
+        const size_t before = slow->in.size;
+
+        assert_int_equal(stream_read_start(&slow->stream), 0);
+        loop_until(&fixture->loop, slow->in.size > before);
+    }
+    check_long(slow, 0);
+    assert_int_equal(client->trunk->held_bytes, 0);
+    fixture_close(fixture);
+}
+
+static void test_ends_are_told_apart(void **state)
+{
+    struct fixture *fixture = fixture_open("Adc1.");
+    struct side *client = &fixture->client, *server = &fixture->server;
+    struct buffer more = {0};
+    struct stream late;
+
+    (void)state;
+    struct end *finished = open_channel(client);
+    struct end *given_up = open_channel(client);
+
+    loop_until(&fixture->loop, server->count == 2);
+    send_text(&server->ends[0], "bye");
+    assert_int_equal(stream_shutdown(&server->ends[0].stream), 0);
+    stream_close(&server->ends[0].stream);
+    send_text(&server->ends[1], "half");
+    stream_close(&server->ends[1].stream);
+    loop_until(&fixture->loop, finished->status != 0 && given_up->status != 0);
+    assert_int_equal(finished->status, UV_EOF);
+    assert_int_equal(finished->in.size, 3);
+    assert_int_equal(given_up->status, UV_ECONNRESET);
+    buffer_append_text(&more, "x");
+    assert_int_equal(stream_send(&given_up->stream, &more), UV_ECONNRESET);
+
+    server->refuses = true;
+    struct end *refused = open_channel(client);
+
+    send_text(refused, "anybody there?");
+    loop_until(&fixture->loop, refused->status != 0);
+    assert_int_equal(refused->status, UV_ECONNREFUSED);
+
+    trunk_go_away(server->trunk);
+    loop_until(&fixture->loop, client->reason == MUX_STOPPING + 1);
+    assert_false(trunk_open(client->trunk, &late, &end_handlers, NULL));
+    fixture_close(fixture);
+}
+
+static void test_channels_fail_with_their_connection(void **state)
+{
+    struct fixture *fixture = fixture_open("Adc1.");
+    struct side *client = &fixture->client, *server = &fixture->server;
+
+    (void)state;
+    struct end *complete = open_channel(client);
+    struct end *waiting = open_channel(client);
+
+    loop_until(&fixture->loop, server->count == 2);
+    stream_read_stop(&complete->stream);
+    send_text(&server->ends[0], "all of it");
+    assert_int_equal(stream_shutdown(&server->ends[0].stream), 0);
+    loop_until(&fixture->loop, client->trunk->held_bytes > 0);
+    trunk_end(server->trunk);
+    loop_until(&fixture->loop, client->down != NULL && waiting->status != 0);
+    assert_int_equal(waiting->status, UV_ECONNRESET);
+    /* What had come whole is still there. */
+    assert_int_equal(stream_read_start(&complete->stream), 0);
+    loop_until(&fixture->loop, complete->status != 0);
+    assert_int_equal(complete->status, UV_EOF);
+    assert_int_equal(complete->in.size, 9);
+    fixture_close(fixture);
+}
+
+static void test_refused_hello_is_explained(void **state)
+{
+    struct fixture *fixture = fixture_open("Adc2.");
+
+    (void)state;
+    loop_until(&fixture->loop, fixture->client.reason != 0);
+    assert_int_equal(fixture->client.reason, MUX_OTHER_DATACENTER + 1);
+    assert_int_equal(fixture->server.count, 0);
+    trunk_end(fixture->client.trunk);
+    loop_until(&fixture->loop, fixture->server.down != NULL);
+    fixture_close(fixture);
+}
+
+/* The other side's process is stopped: its system still acknowledges what it is sent. */
+static void test_silent_peer_is_left(void **state)
+{
+    struct fixture *fixture = fixture_open("Adc1.");
+    struct side *client = &fixture->client;
+    const uint64_t now_ms = uv_now(&fixture->loop);
+
+    (void)state;
+    (void)open_channel(client);
+    loop_until(&fixture->loop, fixture->server.count == 1);
+    trunk_tick(client->trunk, now_ms + TRUNK_SILENT_MS + 50, false);
+    assert_true(client->trunk->asked_ms != 0);
+    loop_until(&fixture->loop, client->trunk->asked_ms == 0); /* It has answered. */
+
+    stream_read_stop(&fixture->server.trunk->stream);
+    trunk_tick(client->trunk, now_ms + 10000, false);
+    trunk_tick(client->trunk, now_ms + 10000 + TRUNK_ANSWER_MS, true); /* We were stopped. */
+    trunk_tick(client->trunk, now_ms + 9999 + 2 * TRUNK_ANSWER_MS, false);
+    assert_null(client->down);
+    trunk_tick(client->trunk, now_ms + 10000 + 2 * TRUNK_ANSWER_MS, false);
+    assert_string_equal(client->down, "does not answer");
+    loop_until(&fixture->loop, client->ends[0].status == UV_ECONNRESET);
+    fixture_close(fixture);
+}
+
+static void test_connection_that_cannot_be_made(void **state)
+{
+    struct fixture *fixture = fixture_open("Adc1.");
+    struct sockaddr_storage address;
+
+    (void)state;
+    assert_int_equal(stream_address("127.0.0.1", 1, &address), 0);
+    assert_non_null(trunk_connect(&fixture->client.trunks, (struct sockaddr *)&address, SLICE_EMPTY,
+                                  &handlers, &fixture->client));
+    assert_null(fixture->client.down);
+    loop_until(&fixture->loop, fixture->client.down != NULL);
+    assert_string_equal(fixture->client.down, "connection refused");
+    fixture_close(fixture);
+}
+
+/* --- the port --- */
+
+static int connect_to(const struct port *port)
+{
+    struct sockaddr_storage address;
+    const int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+
+    assert_int_equal(stream_address("127.0.0.1", port_number(port), &address), 0);
+    assert_int_equal(connect(fd, (struct sockaddr *)&address, sizeof(struct sockaddr_in)), 0);
+    return fd;
+}
+
+/* Whether the other side has closed. */
+static bool is_closed(int fd)
+{
+    char byte;
+
+    return recv(fd, &byte, 1, MSG_DONTWAIT) != -1 || errno != EAGAIN;
+}
+
+static void test_port_closes_on_strangers_and_crowds(void **state)
+{
+    struct fixture *fixture = fixture_open("Adc1.");
+    int silent[PORT_SILENT_MAX + 1];
+
+    (void)state;
+    const int stranger = connect_to(fixture->port);
+
+    assert_int_equal(send(stranger, "G", 1, 0), 1);
+    loop_until(&fixture->loop, is_closed(stranger));
+    assert_int_equal(close(stranger), 0);
+
+    port_limit(fixture->port, 2); /* The fixture's own is the first. */
+    const int second = connect_to(fixture->port);
+    const int third = connect_to(fixture->port);
+
+    loop_until(&fixture->loop, is_closed(third));
+    assert_false(is_closed(second));
+    assert_int_equal(close(second), 0);
+    assert_int_equal(close(third), 0);
+
+    port_limit(fixture->port, 0);
+    for (size_t i = 0; i <= PORT_SILENT_MAX; i++) {
+        silent[i] = connect_to(fixture->port);
+        (void)uv_run(&fixture->loop, UV_RUN_NOWAIT);
+    }
+    loop_until(&fixture->loop, is_closed(silent[0]));
+    assert_false(is_closed(silent[1]));
+    for (size_t i = 0; i <= PORT_SILENT_MAX; i++) {
+        assert_int_equal(close(silent[i]), 0);
+    }
+    assert_null(fixture->client.down);
+    fixture_close(fixture);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_all_channels_carry_long_texts),
+        cmocka_unit_test(test_slow_reader_holds_up_itself_alone),
+        cmocka_unit_test(test_ends_are_told_apart),
+        cmocka_unit_test(test_channels_fail_with_their_connection),
+        cmocka_unit_test(test_refused_hello_is_explained),
+        cmocka_unit_test(test_silent_peer_is_left),
+        cmocka_unit_test(test_connection_that_cannot_be_made),
+        cmocka_unit_test(test_port_closes_on_strangers_and_crowds),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,444 @@
+/* What the leader writes into the catalog about the members, over a replica that is a store alone
+ * (http_fixture.h). */
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "server/gossip/membership.h"
+#include "server/reconcile/reconcile.h"
+#include "server/state/catalog_write.h"
+#include "tests/unit/support/http_fixture.h"
+
+/* --- a membership that is a list --- */
+
+struct membership {
+    struct member members[2];
+    size_t count;
+    char joined[64]; /* the last address that was asked */
+};
+
+size_t membership_count(const struct membership *membership)
+{
+    return membership->count;
+}
+
+const struct member *membership_at(const struct membership *membership, size_t position)
+{
+    assert(position < membership->count);
+    return &membership->members[position];
+}
+
+const struct member *membership_find(const struct membership *membership, const struct uuid *id)
+{
+    for (size_t i = 0; i < membership->count; i++) {
+        if (uuid_equal(&membership->members[i].id, id)) {
+            return &membership->members[i];
+        }
+    }
+    return NULL;
+}
+
+/* All tags have the same value. */
+struct slice member_tag(const struct member *member, const char *key)
+{
+    (void)key;
+    return member->tags;
+}
+
+void membership_join(struct membership *membership, const char *address,
+                     void (*done)(void *context, const char *failure), void *context)
+{
+    (void)snprintf(membership->joined, sizeof(membership->joined), "%s", address);
+    done(context, "nobody is there");
+}
+
+/* The fixture's endpoints name it; this test asks none of those that gossip. */
+struct pool *membership_pool(struct membership *membership)
+{
+    (void)membership;
+    abort();
+}
+
+/* --- three voters: this server, and two that agree on whom they accuse --- */
+
+static struct buffer accused;
+static struct uuid accused_by_others;
+
+void replica_accuse(struct replica *replica, struct slice ids)
+{
+    (void)replica;
+    buffer_clear(&accused);
+    buffer_append_slice(&accused, ids);
+}
+
+size_t replica_accusers(const struct replica *replica, const struct uuid *member, size_t *voters,
+                        struct buffer *names)
+{
+    size_t count = uuid_equal(&accused_by_others, member) ? 2 : 0;
+
+    (void)replica;
+    (void)names;
+    *voters = 3;
+    for (size_t at = 0; at < accused.size; at += UUID_BYTES) {
+        count += memcmp(accused.data + at, member->bytes, UUID_BYTES) == 0;
+    }
+    return count;
+}
+
+/* --- the fixture: node1 is this server, node2 another one --- */
+
+struct fixture {
+    struct http_fixture http;
+    struct membership membership;
+    struct reconcile reconcile;
+};
+
+static int setup(void **state)
+{
+    struct fixture *fixture = calloc(1, sizeof(*fixture));
+    struct member *members = fixture->membership.members;
+
+    assert_non_null(fixture);
+    accused_by_others = (struct uuid){{0}};
+    http_fixture_open(&fixture->http, 0);
+    fixture->membership.count = 2;
+    members[0] = (struct member){.id = {.bytes = {1}},
+                                 .name = "node1",
+                                 .address = "10.0.0.1",
+                                 .server_port = 8300,
+                                 .status = MEMBER_ALIVE,
+                                 .self = true};
+    members[1] = (struct member){.id = {.bytes = {2}},
+                                 .name = "node2",
+                                 .address = "10.0.0.2",
+                                 .server_port = 8300,
+                                 .status = MEMBER_ALIVE};
+    const struct reconcile_options options = {.loop = &fixture->http.loop,
+                                              .replica = &fixture->http.replica,
+                                              .membership = &fixture->membership,
+                                              .store = fixture->http.server.store,
+                                              .datacenter = "dc1"};
+    reconcile_start(&fixture->reconcile, &options);
+    *state = fixture;
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    struct fixture *fixture = *state;
+
+    reconcile_stop(&fixture->reconcile);
+    http_fixture_close(&fixture->http);
+    free(fixture);
+    buffer_deinit(&accused);
+    return 0;
+}
+
+/* Compares, until there is nothing left to do. */
+static void look_at_servers(struct fixture *fixture)
+{
+    struct reconcile *reconcile = &fixture->reconcile;
+
+    reconcile->rest_ms = 0;
+    reconcile_soon(reconcile);
+    do {
+        (void)uv_run(&fixture->http.loop, UV_RUN_NOWAIT);
+    } while (reconcile->in_flight > 0 || reconcile->again ||
+             uv_timer_get_due_in(&reconcile->timer) == 0);
+}
+
+static void apply(struct fixture *fixture, struct buffer *command)
+{
+    struct command_result result;
+
+    assert_false(command->failed);
+    fake_apply(&fixture->http.replica, command, &result);
+    assert_int_equal(result.status, COMMAND_DONE);
+    buffer_deinit(command);
+}
+
+static const char *service_says(struct fixture *fixture, const char *node)
+{
+    return fake_service_says(&fixture->http.replica, node, "consul");
+}
+
+static const char *health_says(struct fixture *fixture, const char *node)
+{
+    return fake_check_says(&fixture->http.replica, node, "serfHealth");
+}
+
+static void the_leader_keeps_the_servers_health(void **state)
+{
+    struct fixture *fixture = *state;
+
+    look_at_servers(fixture);
+    assert_string_equal(service_says(fixture, "node2"), "consul consul  8300");
+    assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
+
+    fixture->membership.members[1].status = MEMBER_FAILED;
+    fixture->membership.members[1].silent = true;
+    look_at_servers(fixture);
+    assert_int_equal(accused.size, UUID_BYTES);
+    /* One server alone convinces nobody. */
+    assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
+
+    accused_by_others = fixture->membership.members[1].id;
+    look_at_servers(fixture);
+    assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
+    const uint64_t index = fixture->http.replica.index;
+    look_at_servers(fixture);
+    assert_int_equal(fixture->http.replica.index, index); /* Once is enough. */
+
+    fixture->membership.members[1].status = MEMBER_ALIVE;
+    fixture->membership.members[1].silent = false;
+    look_at_servers(fixture);
+    assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
+    accused_by_others = (struct uuid){{0}};
+    look_at_servers(fixture);
+    assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
+}
+
+/* DNS would name the former primary beside the new one. */
+static void who_comes_back_stays_out_until_its_agent_has_said_what_is_true(void **state)
+{
+    struct fixture *fixture = *state;
+    struct member *member = &fixture->membership.members[1];
+
+    look_at_servers(fixture);
+    member->tags = SLICE_LITERAL("1");
+    look_at_servers(fixture);
+    assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
+
+    accused_by_others = member->id;
+    look_at_servers(fixture);
+    accused_by_others = (struct uuid){{0}};
+    look_at_servers(fixture);
+    assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
+    member->tags = SLICE_EMPTY;
+    look_at_servers(fixture);
+    assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
+}
+
+/* Stopping a server in order must not end the sessions of the databases behind it. */
+static void a_server_that_left_keeps_its_node_while_its_sessions_live(void **state)
+{
+    struct fixture *fixture = *state;
+    struct buffer command = {0};
+    const struct session session = {
+        .id = {.bytes = {1}},
+        .name = SLICE_LITERAL("pg"),
+        .node = SLICE_LITERAL("node2"),
+        .ttl = SLICE_LITERAL("1h"),
+        .ttl_ms = 3600000,
+        .node_checks = strings_from_packed(SLICE_EMPTY, 0),
+        .service_checks = STRINGS_NULL,
+        .checks = STRINGS_NULL,
+    };
+
+    look_at_servers(fixture);
+    command_encode_session_create(&command, &session);
+    apply(fixture, &command);
+    fixture->membership.members[1].status = MEMBER_LEFT;
+    look_at_servers(fixture);
+    assert_string_equal(service_says(fixture, "node2"), ""); /* Nobody would check it. */
+    assert_string_equal(health_says(fixture, "node2"),
+                        "critical: Agent left, the node stays for its sessions");
+
+    command_encode_session_destroy(&command, &session.id, SLICE_LITERAL("done"));
+    apply(fixture, &command);
+    look_at_servers(fixture);
+    assert_string_equal(service_says(fixture, "node2"), "");
+    assert_string_equal(health_says(fixture, "node2"), "");
+}
+
+/* --- the rules, at times of the test's own --- */
+
+enum { S = 1000, MINUTE = 60 * S };
+
+static void on_difference(void *context, enum catalog_member_status status, struct slice name,
+                          const struct buffer *command)
+{
+    struct buffer *commands = context;
+
+    (void)status;
+    (void)name;
+    buffer_put_string(commands, buffer_slice(command));
+}
+
+/* The leader knows node1 alone; the configuration may have `server`, too. */
+static void compare_at(struct fixture *fixture, uint64_t now_ms,
+                       struct reconcile_strangers *strangers, struct slice server)
+{
+    char id[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&fixture->membership.members[0].id, id);
+    struct buffer commands = {0};
+    const struct reconcile_member self = {.id = slice_from_text(id),
+                                          .name = SLICE_LITERAL("node1"),
+                                          .address = SLICE_LITERAL("10.0.0.1"),
+                                          .server_port = 8300,
+                                          .status = CATALOG_MEMBER_ALIVE};
+    const struct reconcile_view view = {.datacenter = "dc1",
+                                        .now_ms = now_ms,
+                                        .members = &self,
+                                        .member_count = 1,
+                                        .server_ids = &server,
+                                        .server_count = 1,
+                                        .strangers = strangers};
+    const struct reconcile_findings findings = {.context = &commands, .say = on_difference};
+    struct store_txn txn;
+
+    assert_int_equal(store_read_begin(fixture->http.server.store, &txn), STORE_OK);
+    assert_true(reconcile_compare(&txn, &view, &findings));
+    store_read_end(&txn);
+    struct reader it = reader_from(buffer_slice(&commands));
+    while (!reader_done(&it)) {
+        struct buffer command = {0};
+
+        buffer_append_slice(&command, reader_string(&it));
+        apply(fixture, &command);
+    }
+    buffer_deinit(&commands);
+}
+
+/* Servers that are all new know none of the client agents at first. Those must stay in the catalog,
+ * and in DNS, until they have found each other. */
+static void a_node_stays_while_its_member_may_yet_be_heard(void **state)
+{
+    struct fixture *fixture = *state;
+    struct reconcile_strangers strangers = {0};
+
+    look_at_servers(fixture);
+    compare_at(fixture, 5 * MINUTE, &strangers, SLICE_EMPTY);
+    compare_at(fixture, 5 * MINUTE + 29 * S, &strangers, SLICE_EMPTY);
+    assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
+    compare_at(fixture, 5 * MINUTE + 30 * S, &strangers, SLICE_EMPTY);
+    assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
+    compare_at(fixture, 64 * MINUTE, &strangers, SLICE_EMPTY);
+    assert_string_equal(service_says(fixture, "node2"), "consul consul  8300");
+    compare_at(fixture, 65 * MINUTE, &strangers, SLICE_EMPTY);
+    assert_string_equal(service_says(fixture, "node2"), "");
+    assert_string_equal(service_says(fixture, "node1"), "consul consul  8300");
+    reconcile_strangers_deinit(&strangers);
+}
+
+static void a_server_of_the_configuration_never_goes(void **state)
+{
+    struct fixture *fixture = *state;
+    struct reconcile_strangers strangers = {0};
+    char id[UUID_TEXT_BYTES + 1];
+
+    uuid_format(&fixture->membership.members[1].id, id);
+    look_at_servers(fixture);
+    compare_at(fixture, 0, &strangers, slice_from_text(id));
+    compare_at(fixture, 600 * MINUTE, &strangers, slice_from_text(id));
+    assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
+    reconcile_strangers_deinit(&strangers);
+}
+
+static void unknown_members_are_looked_for_at_their_address(void **state)
+{
+    struct fixture *fixture = *state;
+
+    look_at_servers(fixture);
+    assert_string_equal(fixture->membership.joined, "");
+    fixture->membership.count = 1;
+    look_at_servers(fixture);
+    assert_string_equal(fixture->membership.joined, "10.0.0.2");
+}
+
+static void members_are_judged_by_what_is_known(void **state)
+{
+    static const struct {
+        const char *name;
+        struct reconcile_evidence
+            known; /* rumour, since, accusers, voters, unsynced, grace, ends */
+        struct reconcile_verdict verdict;
+    } rows[] = {
+#define ALIVE CATALOG_MEMBER_ALIVE
+#define FAILED CATALOG_MEMBER_FAILED
+#define SILENT CATALOG_MEMBER_SILENT
+#define NEVER UINT64_MAX
+#define NOBODY_KNOWS ((enum catalog_member_status)0)
+        {"it is alive", {RECONCILE_ALIVE, 0, 0, 3, false, 0, false}, {ALIVE, false, NEVER}},
+        {"one of three gets no answer",
+         {RECONCILE_ALIVE, 0, 1, 3, false, 0, false},
+         {ALIVE, false, NEVER}},
+        {"gossip calls it dead, one of three has tried",
+         {RECONCILE_FAILED, 0, 1, 3, false, 0, false},
+         {NOBODY_KNOWS, false, NEVER}},
+        {"two of three", {RECONCILE_FAILED, 0, 2, 3, false, 0, false}, {FAILED, false, NEVER}},
+        {"two of four are no majority",
+         {RECONCILE_FAILED, 0, 2, 4, false, 0, false},
+         {NOBODY_KNOWS, false, NEVER}},
+        {"a single server", {RECONCILE_FAILED, 0, 1, 1, false, 0, false}, {FAILED, false, NEVER}},
+        {"no configuration yet",
+         {RECONCILE_FAILED, 0, 0, 0, false, 0, false},
+         {NOBODY_KNOWS, false, NEVER}},
+        {"the others know it first",
+         {RECONCILE_ALIVE, MINUTE, 2, 3, false, 5 * S, false},
+         {SILENT, false, 5 * S}},
+        {"its sessions live on for a while",
+         {RECONCILE_FAILED, 2 * S, 3, 3, false, 5 * S, false},
+         {SILENT, false, 3 * S}},
+        {"and then end",
+         {RECONCILE_FAILED, 5 * S, 3, 3, false, 5 * S, false},
+         {FAILED, false, NEVER}},
+        {"it is back, and has yet to say what it runs",
+         {RECONCILE_ALIVE, S, 0, 3, true, 0, false},
+         {ALIVE, true, 59 * S}},
+        {"and never does", {RECONCILE_ALIVE, MINUTE, 0, 3, true, 0, false}, {ALIVE, false, NEVER}},
+        {"it left",
+         {RECONCILE_LEFT, 0, 3, 3, false, 0, false},
+         {CATALOG_MEMBER_GONE, false, NEVER}},
+        {"it left, as in Consul",
+         {RECONCILE_LEFT, 0, 0, 3, false, 0, true},
+         {CATALOG_MEMBER_REMOVED, false, NEVER}},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
+        const struct reconcile_verdict verdict = reconcile_judge(&rows[i].known);
+
+        if (verdict.status != rows[i].verdict.status ||
+            verdict.unsynced != rows[i].verdict.unsynced ||
+            verdict.until_ms != rows[i].verdict.until_ms) {
+            fail_msg("%s: %d %d %llu", rows[i].name, (int)verdict.status, verdict.unsynced,
+                     (unsigned long long)verdict.until_ms);
+        }
+    }
+}
+
+static void answers_may_come_after_it_was_stopped(void **state)
+{
+    struct fixture *fixture = *state;
+
+    fixture->http.replica.hold = true;
+    while (fixture->reconcile.in_flight < 2) {
+        (void)uv_run(&fixture->http.loop, UV_RUN_NOWAIT);
+    }
+    reconcile_stop(&fixture->reconcile);
+    fake_turn(&fixture->http.replica.turn);
+    assert_string_equal(service_says(fixture, "node2"), "consul consul  8300");
+}
+
+int main(void)
+{
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+    const struct CMUnitTest tests[] = {
+        TEST(the_leader_keeps_the_servers_health),
+        TEST(who_comes_back_stays_out_until_its_agent_has_said_what_is_true),
+        TEST(a_server_that_left_keeps_its_node_while_its_sessions_live),
+        TEST(a_node_stays_while_its_member_may_yet_be_heard),
+        TEST(a_server_of_the_configuration_never_goes),
+        TEST(unknown_members_are_looked_for_at_their_address),
+        cmocka_unit_test(members_are_judged_by_what_is_known),
+        TEST(answers_may_come_after_it_was_stopped),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

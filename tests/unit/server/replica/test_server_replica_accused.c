@@ -1,0 +1,108 @@
+/* Each server tells the others whom it holds for failed; whoever leads counts the voters. */
+
+#include <setjmp.h>
+#include <signal.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "tests/unit/support/replica_fixture.h"
+
+static const struct uuid members[] = {{{1}}, {{2}}, {{3}}, {{9}}};
+
+/* How many voters accuse the member, as that server sees it. */
+static size_t accusers(struct cluster *cluster, int which, int member)
+{
+    size_t voters;
+
+    return replica_accusers(cluster->servers[which].replica, &members[member], &voters, NULL);
+}
+
+static void accuse(struct cluster *cluster, int which, int first, int count)
+{
+    replica_accuse(cluster->servers[which].replica,
+                   slice_from((const char *)members[first].bytes, (size_t)count * UUID_BYTES));
+}
+
+static bool all_hear_two_against_the_first(struct cluster *cluster)
+{
+    for (int i = 0; i < CLUSTER_SERVERS_MAX; i++) {
+        if (cluster->servers[i].replica != NULL && accusers(cluster, i, 0) != 2) {
+            return false;
+        }
+    }
+    return true;
+}
+
+static bool subject_hears_none_against_the_first(struct cluster *cluster)
+{
+    return accusers(cluster, cluster->subject, 0) == 0;
+}
+
+static void on_accused(void *host)
+{
+    ++*(int *)host;
+}
+
+static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
+{
+    struct cluster *cluster = cluster_new(3);
+    int told = 0;
+    size_t voters;
+
+    (void)state;
+    cluster->subject = 2;
+    cluster->servers[2].replica->options.on_accused = on_accused;
+    cluster->servers[2].replica->options.host = &told;
+    accuse(cluster, 0, 0, 3);
+    accuse(cluster, 1, 0, 1);
+    cluster_wait(cluster, all_hear_two_against_the_first);
+    (void)replica_accusers(cluster->servers[2].replica, &members[0], &voters, NULL);
+    assert_int_equal(voters, 3);
+    assert_int_equal(accusers(cluster, 2, 1), 1);
+    assert_int_equal(accusers(cluster, 2, 2), 1);
+    assert_int_equal(accusers(cluster, 2, 3), 0);
+    assert_int_equal(told, 2);
+
+    /* One that starts again is told by the others when they connect. */
+    cluster_stop(cluster, 2);
+    cluster_start(cluster, 2);
+    cluster_wait(cluster, all_hear_two_against_the_first);
+
+    accuse(cluster, 0, 1, 2);
+    accuse(cluster, 1, 0, 0);
+    cluster_wait(cluster, subject_hears_none_against_the_first);
+    cluster_free(cluster);
+}
+
+/* Else a dead server would convince the leader together with one that has a bad link. */
+static void the_word_of_a_silent_server_does_not_count(void **state)
+{
+    struct cluster *cluster = cluster_new(3);
+    struct replica *replica = cluster->servers[2].replica;
+
+    (void)state;
+    accuse(cluster, 0, 0, 1);
+    accuse(cluster, 1, 0, 1);
+    cluster_wait(cluster, all_hear_two_against_the_first);
+    for (size_t i = 0; i < replica->standing_count; i++) {
+        replica->standings[i].heard_ms -= REPLICA_STANDING_MS + 1;
+    }
+    assert_int_equal(accusers(cluster, 2, 0), 0);
+    accuse(cluster, 2, 0, 1);
+    assert_int_equal(accusers(cluster, 2, 0), 1); /* Its own does. */
+    cluster_free(cluster);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(servers_tell_each_other_whom_they_hold_for_failed),
+        cmocka_unit_test(the_word_of_a_silent_server_does_not_count),
+    };
+
+    (void)signal(SIGPIPE, SIG_IGN);
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

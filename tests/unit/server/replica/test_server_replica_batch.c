@@ -1,0 +1,305 @@
+/* What a busy server does once for many: one message for a batch of writes, one commit of the store
+ * for several batches, one question for many reads. No reader may notice. */
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include <pthread.h>
+#include <signal.h>
+
+#include "kv/kv.h"
+#include "server/state/catalog_write.h"
+#include "tests/unit/support/replica_fixture.h"
+
+enum { MANY = 100, TRIES = 50 };
+
+struct count {
+    struct store *store;
+    enum store_table table;
+    uint64_t records; /* UINT64_MAX: they could not be read */
+};
+
+static void *count_records(void *argument)
+{
+    struct count *count = argument;
+    struct store_txn txn;
+
+    if (store_read_begin(count->store, &txn) == STORE_OK) {
+        (void)store_table_count(&txn, count->table, &count->records);
+        store_read_end(&txn);
+    }
+    return NULL;
+}
+
+/* As the loop sees the first server's table, or a DNS thread. */
+static uint64_t records(struct cluster *cluster, enum store_table table, bool other_thread)
+{
+    struct count count = {cluster->servers[0].store, table, UINT64_MAX};
+    pthread_t thread;
+
+    if (other_thread) {
+        assert_int_equal(pthread_create(&thread, NULL, count_records, &count), 0);
+        assert_int_equal(pthread_join(thread, NULL), 0);
+    } else {
+        (void)count_records(&count);
+    }
+    return count.records;
+}
+
+static bool is_committed(struct cluster *cluster)
+{
+    return !cluster->servers[0].replica->applying.open;
+}
+
+/* Writes new keys until one is acknowledged and not committed: the server's own reads may come
+ * between. Returns how many keys there are. */
+static uint64_t put_uncommitted(struct cluster *cluster)
+{
+    uint64_t keys = records(cluster, STORE_KV, false);
+    char key[32];
+
+    do {
+        assert_in_range(++keys, 1, TRIES);
+        (void)snprintf(key, sizeof(key), "%u", (unsigned)keys);
+        cluster_put(cluster, 0, key, "x");
+        cluster_written(cluster);
+    } while (is_committed(cluster));
+    assert_int_equal(records(cluster, STORE_KV, true), keys - 1);
+    return keys;
+}
+
+static void a_write_is_committed_before_a_read_or_soon_or_at_the_stop(void **state)
+{
+    struct cluster *cluster = cluster_new(1);
+    uint64_t keys = put_uncommitted(cluster);
+
+    (void)state;
+    assert_int_equal(records(cluster, STORE_KV, false), keys);
+    keys = put_uncommitted(cluster);
+    cluster_wait(cluster, is_committed);
+    assert_int_equal(records(cluster, STORE_KV, true), keys);
+    keys = put_uncommitted(cluster);
+    cluster_stop(cluster, 0);
+    cluster_start(cluster, 0);
+    assert_int_equal(records(cluster, STORE_KV, true), keys);
+    cluster_free(cluster);
+}
+
+static void what_dns_reads_is_committed_before_it_is_acknowledged(void **state)
+{
+    const struct catalog_registration node = {
+        .node = {.name = SLICE_LITERAL("db"), .address = SLICE_LITERAL("10.0.0.1")}};
+    struct cluster *cluster = cluster_new(1);
+
+    (void)state;
+    for (unsigned i = 1; i < 10; i++) {
+        struct buffer command = {0};
+
+        (void)put_uncommitted(cluster);
+        if (i % 2 == 1) {
+            command_encode_register(&command, &node);
+        } else {
+            command_encode_deregister(&command, node.node.name, SLICE_EMPTY, SLICE_EMPTY);
+        }
+        cluster_propose(cluster, 0, &command);
+        cluster_written(cluster);
+        assert_int_equal(records(cluster, STORE_NODE, true), i % 2);
+    }
+    cluster_free(cluster);
+}
+
+struct reading {
+    struct replica_read read;
+    struct cluster *cluster;
+    enum replica_error error;
+    uint64_t keys; /* that a worker would find */
+};
+
+static void on_read(void *context, enum replica_error error,
+                    const struct replica_freshness *freshness)
+{
+    struct reading *reading = context;
+
+    (void)freshness;
+    reading->error = error;
+    reading->keys = records(reading->cluster, STORE_KV, true);
+    reading->cluster->open--;
+}
+
+static void start_reading(struct cluster *cluster, struct reading *reading,
+                          enum replica_consistency consistency)
+{
+    *reading = (struct reading){.cluster = cluster};
+    cluster->open++;
+    replica_read(cluster->servers[0].replica, &reading->read, consistency, on_read, reading);
+}
+
+static void an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it(void **state)
+{
+    struct cluster *cluster = cluster_new(1);
+    const uint64_t keys = put_uncommitted(cluster);
+    struct reading first, second;
+
+    (void)state;
+    cluster->servers[0].replica->applying.txn.failure = STORE_EFULL;
+    start_reading(cluster, &first, REPLICA_DEFAULT);
+    cluster_wait(cluster, all_is_answered);
+    assert_true(first.error == REPLICA_EFULLHERE || first.keys == keys);
+    start_reading(cluster, &second, REPLICA_DEFAULT);
+    cluster_wait(cluster, all_is_answered);
+    assert_int_equal(second.error, REPLICA_OK);
+    assert_int_equal(second.keys, keys);
+    cluster_free(cluster);
+}
+
+/* Reads that come while a question for many is out get a question of their own. */
+static void reads_that_gather_see_all_earlier_writes(void **state)
+{
+    struct cluster *cluster = cluster_new(3);
+    static struct reading readings[MANY];
+    char key[32];
+
+    (void)state;
+    for (unsigned keys = 1; keys < 20; keys++) {
+        (void)snprintf(key, sizeof(key), "%u", keys);
+        cluster_put(cluster, (int)(keys % 3), key, "x");
+        cluster_written(cluster);
+        for (size_t i = 0; i < MANY; i++) {
+            start_reading(cluster, &readings[i], keys % 2 ? REPLICA_DEFAULT : REPLICA_CONSISTENT);
+            if (i % 10 == 9) {
+                (void)uv_run(&cluster->loop, UV_RUN_NOWAIT);
+            }
+        }
+        cluster_wait(cluster, all_is_answered);
+        for (size_t i = 0; i < MANY; i++) {
+            assert_int_equal(readings[i].error, REPLICA_OK);
+            assert_int_equal(readings[i].keys, keys);
+        }
+    }
+    cluster_free(cluster);
+}
+
+static bool follower_has_all(struct cluster *cluster)
+{
+    return all_is_answered(cluster) && all_stores_equal(cluster);
+}
+
+/* The core asked the log how many entries fit a message before the log had them. So each entry went
+ * alone, and no more than REPLICA_INFLIGHT_MAX writes were on their way to a follower. */
+static void a_batch_of_writes_is_one_message(void **state)
+{
+    struct cluster *cluster =
+        cluster_new_as((struct cluster_plan){.servers = 2, .raft_multiplier = 3});
+    const int leader = cluster_leader(cluster);
+    const struct replica *follower = cluster->servers[1 - leader].replica;
+
+    (void)state;
+    cluster_put(cluster, leader, "key", "first");
+    cluster_wait(cluster, follower_has_all);
+    const uint64_t before = atomic_load(&follower->durable_sequence); /* One for each message. */
+
+    for (size_t i = 0; i < MANY; i++) {
+        cluster_put(cluster, leader, "key", "x");
+    }
+    cluster_wait(cluster, follower_has_all);
+    assert_in_range(atomic_load(&follower->durable_sequence) - before, 1, 5);
+    cluster_free(cluster);
+}
+
+static bool has_snapshot(struct cluster *cluster)
+{
+    return cluster->servers[0].replica->newest.index > 0;
+}
+
+static bool considered_snapshot(struct cluster *cluster)
+{
+    return cluster->servers[0].replica->snapshot_next_ms > 0;
+}
+
+static void a_large_state_is_not_snapshotted_for_a_small_log(void **state)
+{
+    struct cluster *cluster = cluster_new(1);
+    struct replica *replica = cluster->servers[0].replica;
+
+    (void)state;
+    replica->newest.bytes = UINT64_C(1) << 40;
+    for (size_t i = 0; i <= replica->options.limits.snapshot_threshold; i++) {
+        cluster_put(cluster, 0, "key", "x");
+    }
+    cluster_written(cluster);
+    replica->snapshot_next_ms = 0;
+    cluster_wait(cluster, considered_snapshot);
+    assert_null(replica->snapshot_work);
+    assert_false(has_snapshot(cluster));
+    replica->newest.bytes = wal_disk_bytes(replica->wal);
+    cluster_wait(cluster, has_snapshot);
+    cluster_free(cluster);
+}
+
+static void on_renewed(void *context, enum replica_error error, bool found)
+{
+    (void)found;
+    ((struct cluster *)context)->open--;
+    assert_int_equal(error, REPLICA_OK);
+}
+
+static void on_health(void *context, const char *failure, struct slice answer)
+{
+    (void)answer;
+    ((struct cluster *)context)->open--;
+    assert_null(failure);
+}
+
+/* As HTTP does for a pipelined request, or after it has looked a token up. */
+static void ask_again_later_in_the_turn(void *context, enum replica_error error,
+                                        const struct command_result *result)
+{
+    struct cluster *cluster = context;
+    struct replica *replica = cluster->servers[0].replica;
+    const uint64_t turn_ms = replica_now_ms(replica);
+
+    (void)result;
+    assert_int_equal(error, REPLICA_OK);
+    while (replica_clock_ms(replica) == turn_ms) {
+        (void)sched_yield();
+    }
+    replica->last_sweep_ms = 0; /* This turn looks for what has timed out. */
+    cluster_put(cluster, 0, "late", "x");
+    replica_session_renew(replica, &(struct uuid){{1}}, NULL, on_renewed, cluster);
+    replica_operate(replica, REPLICA_HEALTH, SLICE_EMPTY, on_health, cluster);
+}
+
+static void a_request_that_is_younger_than_its_turn_has_not_timed_out(void **state)
+{
+    struct cluster *cluster = cluster_new(1);
+    struct buffer command = {0};
+
+    (void)state;
+    command_encode_kv(&command, COMMAND_KV_SET, SLICE_LITERAL("k"), SLICE_EMPTY, 0, 0, NULL);
+    cluster->open = 2;
+    replica_propose(cluster->servers[0].replica, buffer_slice(&command),
+                    ask_again_later_in_the_turn, cluster);
+    buffer_deinit(&command);
+    cluster_written(cluster);
+    cluster_free(cluster);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_batch_of_writes_is_one_message),
+        cmocka_unit_test(a_write_is_committed_before_a_read_or_soon_or_at_the_stop),
+        cmocka_unit_test(what_dns_reads_is_committed_before_it_is_acknowledged),
+        cmocka_unit_test(an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it),
+        cmocka_unit_test(reads_that_gather_see_all_earlier_writes),
+        cmocka_unit_test(a_request_that_is_younger_than_its_turn_has_not_timed_out),
+        cmocka_unit_test(a_large_state_is_not_snapshotted_for_a_small_log),
+    };
+
+    (void)signal(SIGPIPE, SIG_IGN);
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,80 @@
+#ifndef TESTS_UNIT_SUPPORT_AGENT_FIXTURE_H
+#define TESTS_UNIT_SUPPORT_AGENT_FIXTURE_H
+
+/* An agent over a replica that is a store alone (http_fixture.h). Included by one program each,
+ * after cmocka.h. */
+
+#include "server/agent/agent_internal.h"
+#include "server/role/server_agent.h"
+#include "tests/unit/support/http_fixture.h"
+
+struct fixture {
+    struct http_fixture http;
+    struct server_agent way;
+    struct agent *agent; /* NULL: it is shut */
+    char data_dir[64];   /* "": the agent keeps nothing */
+};
+
+/* All but the agent: what it is started with may be changed before agent_open. */
+static inline struct fixture *fixture_new(void)
+{
+    static char address[] = "10.0.0.1";
+    struct fixture *fixture = calloc(1, sizeof(*fixture));
+
+    assert_non_null(fixture);
+    http_fixture_open(&fixture->http, 0);
+    fixture->http.config.advertise_addr = address;
+    return fixture;
+}
+
+static inline int agent_try_open(struct fixture *fixture, struct errmsg *err)
+{
+    fixture->way =
+        (struct server_agent){&fixture->http.loop, &fixture->http.config, &fixture->http.replica};
+    const struct agent_options options = {.loop = &fixture->http.loop,
+                                          .config = &fixture->http.config,
+                                          .node_id = "99999999-2222-3333-4444-555555555555",
+                                          .catalog = server_agent_catalog(&fixture->way)};
+
+    return agent_new(&options, &fixture->agent, err);
+}
+
+static inline void agent_open(struct fixture *fixture)
+{
+    struct errmsg err = {""};
+    const int rc = agent_try_open(fixture, &err);
+
+    if (rc != AGENT_OK) {
+        print_error("%s\n", err.text);
+    }
+    assert_int_equal(rc, AGENT_OK);
+}
+
+/* Frees the agent and lets everything that it asked for come back. */
+static inline void agent_shut(struct fixture *fixture)
+{
+    agent_free(fixture->agent);
+    fixture->agent = NULL;
+    for (int i = 0; i < 20 || fixture->http.loop.active_reqs.count > 0; i++) {
+        (void)uv_run(&fixture->http.loop, UV_RUN_NOWAIT);
+    }
+}
+
+static inline void fixture_free(struct fixture *fixture)
+{
+    char command[128];
+
+    if (fixture->agent != NULL) {
+        agent_shut(fixture);
+    }
+    http_fixture_close(&fixture->http);
+    if (fixture->data_dir[0] != '\0') {
+        (void)snprintf(command, sizeof(command), "rm -rf %s", fixture->data_dir);
+        assert_int_equal(system(command), 0);
+    }
+    json_decref(fixture->http.config.services);
+    json_decref(fixture->http.config.checks);
+    free(fixture);
+}
+
+#endif

@@ -93,41 +93,65 @@ else()
   add_library(llhttp ALIAS llhttp_sources)
 endif()
 
-# --- the modules; dependencies point one way ---
+# --- modules ---
 include_directories(${PROJECT_SOURCE_DIR})
 
-# One static library per module: SOURCES are globs, LINK what it needs.
-function(proconsul_module name)
-  cmake_parse_arguments(MODULE "" "" "SOURCES;LINK" ${ARGN})
-  file(GLOB sources CONFIGURE_DEPENDS ${MODULE_SOURCES})
+# Builds the C files of DIRECTORY into the static library NAME. The remaining arguments are the
+# libraries that it needs. The directory also has the alias module::DIRECTORY, with "_" for "/".
+function(proconsul_module name directory)
+  file(GLOB sources CONFIGURE_DEPENDS ${directory}/*.c)
   add_library(${name} STATIC ${sources})
-  target_link_libraries(${name} PUBLIC ${MODULE_LINK})
+  target_link_libraries(${name} PUBLIC ${ARGN})
+  string(MAKE_C_IDENTIFIER ${directory} alias)
+  add_library(module::${alias} ALIAS ${name})
 endfunction()
 
-proconsul_module(raft SOURCES raft/*.c LINK Threads::Threads)
-proconsul_module(kv SOURCES kv/*.c kv/*/*.c LINK PkgConfig::LMDB Threads::Threads)
-proconsul_module(session SOURCES session/*.c LINK kv)
-# The state machine: what the log's commands do. Pure, so that a simulator can run it.
-proconsul_module(state SOURCES server/state/*.c LINK session base kv m PkgConfig::OPENSSL)
-proconsul_module(dns SOURCES dns/*.c dns/*/*.c LINK state kv PkgConfig::CARES Threads::Threads)
-proconsul_module(base SOURCES server/base/*.c LINK kv PkgConfig::LIBUV PkgConfig::JANSSON PkgConfig::MSGPACK m)
-# Pure as well: the gossip protocol without its sockets.
-proconsul_module(gossip SOURCES server/gossip/core/*.c LINK base PkgConfig::OPENSSL PkgConfig::ZLIB)
-proconsul_module(config SOURCES server/config/*.c LINK state base)
-proconsul_module(server SOURCES server/role/*.c server/daemon/*.c server/reconcile/*.c server/mirror/*.c server/agent/*.c server/cli/*.c server/explain/*.c server/gossip/*.c server/filter/*.c server/regex/*.c server/check/*.c server/forward/*.c server/http/*.c
-                                server/json/*.c server/net/*.c server/replica/*.c server/rpc/*.c server/snapshot/*.c server/v1/*.c
-                 LINK config dns state session raft gossip base llhttp PkgConfig::CARES PkgConfig::OPENSSL PkgConfig::ZLIB)
+# A module depends only on modules that are listed before it. tests/check_includes.py enforces the
+# same order for headers.
+proconsul_module(raft          raft               Threads::Threads)
+proconsul_module(kv_util       kv/util)
+proconsul_module(kv            kv                 kv_util PkgConfig::LMDB Threads::Threads)
+proconsul_module(kv_catalog    kv/catalog         kv)
+proconsul_module(kv_acl        kv/acl             kv_catalog)
+proconsul_module(session       session            kv)
+proconsul_module(dns_wire      dns                kv_util)
+proconsul_module(dns_resolver  dns/resolver       dns_wire kv_acl)
+proconsul_module(dns_transport dns/transport      dns_resolver PkgConfig::CARES)
+proconsul_module(base          server/base        kv_util PkgConfig::LIBUV PkgConfig::JANSSON
+                                                  PkgConfig::MSGPACK m Threads::Threads)
+proconsul_module(net           server/net         base raft llhttp PkgConfig::OPENSSL)
+proconsul_module(state         server/state       session kv_acl base PkgConfig::OPENSSL)
+proconsul_module(regex         server/regex       base)
+proconsul_module(filter        server/filter      regex)
+proconsul_module(json          server/json        state)
+proconsul_module(explain       server/explain     state)
+proconsul_module(snapshot      server/snapshot    state raft PkgConfig::ZLIB)
+proconsul_module(config        server/config      state)
+proconsul_module(gossip_core   server/gossip/core base PkgConfig::OPENSSL PkgConfig::ZLIB)
+proconsul_module(gossip        server/gossip      gossip_core net)
+proconsul_module(forward       server/forward     net)
+proconsul_module(check         server/check       net)
+proconsul_module(mirror        server/mirror      state dns_transport)
+proconsul_module(replica       server/replica     gossip snapshot)
+proconsul_module(reconcile     server/reconcile   replica)
+proconsul_module(agent         server/agent       check config json)
+proconsul_module(http          server/http        replica forward)
+proconsul_module(rpc           server/rpc         http json)
+proconsul_module(v1            server/v1          http agent explain filter)
+proconsul_module(daemon        server/daemon      v1 dns_transport)
+proconsul_module(role          server/role        daemon rpc reconcile mirror)
+proconsul_module(cli           server/cli         role)
 
 file(GLOB UI_FILES CONFIGURE_DEPENDS server/ui/*)
 set_source_files_properties(server/v1/ui.c PROPERTIES OBJECT_DEPENDS "${UI_FILES}" COMPILE_DEFINITIONS UI_DIR="${PROJECT_SOURCE_DIR}/server/ui")
 
 add_executable(proconsul server/main.c)
-target_link_libraries(proconsul PRIVATE server)
+target_link_libraries(proconsul PRIVATE cli)
 # Resolved at the start, its table of functions is read-only, and no later call searches all libraries.
 target_link_options(proconsul PRIVATE -Wl,-z,relro,-z,now)
 # The modules of the hot paths are optimized as one in the program. The tests link their plain code: that is quicker.
 if(CMAKE_BUILD_TYPE STREQUAL "Release" AND CMAKE_C_COMPILER_ID STREQUAL "GNU")
-  foreach(module raft kv session state dns)
+  foreach(module raft kv_util kv kv_catalog kv_acl session state dns_wire dns_resolver dns_transport)
     target_compile_options(${module} PRIVATE -flto -ffat-lto-objects)
   endforeach()
   target_link_options(proconsul PRIVATE -flto=auto)

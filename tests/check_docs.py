@@ -110,7 +110,7 @@ def evaluate(expression, constants, depth=0):
 
 def limit_rows():
     files = sorted(path for top in ("raft", "kv", "session", "dns", "server")
-                   for pattern in ("*.h", "*.c", "*/*.h", "*/*.c")
+                   for pattern in ("*.h", "*.c", "*/*.h", "*/*.c", "*/*/*.h", "*/*/*.c")
                    for path in glob.glob(os.path.join(ROOT, top, pattern)))
     everything, where, notes = {}, [], {}
     for path in files:

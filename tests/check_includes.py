@@ -1,158 +1,159 @@
 #!/usr/bin/env python3
-"""Dependencies point one way: who may include whom.
+"""Checks the layout of the source tree: which module may include which header.
 
-ALLOWED has a line for each module; docs/internals/architecture.md draws it. A header x_internal.h is for the
-files of its own module alone. Libraries have their places, too: LMDB is kv's alone, libuv and llhttp
-are the server's. And at the top of the tree stand the modules, the build and the README, nothing else.
-Prints one line per fault; the last line is "N passed, M failed" (modules, and the top).
+Each directory with C files is a module, and MODULES lists them from the bottom up. A module may include its own headers, and the
+public headers of the earlier modules that its entry names. docs/internals/architecture.md explains the layers.
+
+Prints one line per violation. The last line is "N passed, M failed".
 """
+import fnmatch
+import glob
 import os
 import re
 import sys
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-# module -> whom it may include beside itself and kv
-ALLOWED = {
-    "raft": set(),
-    "kv": set(),
-    "session": set(),
-    "dns": {"state", "session"},
-    "server/base": set(),
-    "server/net": {"base", "raft/crc32c.h"},
-    "server/state": {"session", "server/base/duration.h"},
-    "server/gossip": {"net", "base"},
-    "server/snapshot": {"state", "raft", "base"},
-    "server/explain": {"state", "base"},
-    "server/json": {"state", "base"},
-    "server/config": {"dns", "state", "base"},
-    "server/replica": {"raft", "snapshot", "gossip", "net", "state", "session", "base"},
-    "server/http": {"replica", "snapshot", "net", "base", "server/state/acl.h"},
-    "server/agent": {"json", "net", "state", "config", "base"},
-    "server/reconcile": {"replica", "gossip", "state", "session", "base"},
-    "server/v1": {"agent", "explain", "http", "replica", "config", "json", "snapshot", "gossip", "state",
-                  "session", "dns", "raft", "base"},
-    "server/rpc": {"http", "json", "net", "base"},
-    "server/mirror": {"dns", "state", "base"},
-    "server/process": {"base"},
-    "server/host": {"process", "v1", "agent", "http", "replica", "config", "gossip", "state", "net", "dns",
-                    "base"},
-    "server/cli": {"agent", "config", "net", "snapshot", "raft", "base", "server/regex/regex.h", "server/role/server.h",
-                   "server/role/client.h", "server/v1/consul_state.h"},
-    "server/main": {"cli", "base"},
-    "server/client": {"host", "mirror", "snapshot", "raft", "dns", "v1", "agent", "http", "config", "gossip", "state", "net", "base"},
-    "server/server": {"host", "rpc", "v1", "reconcile", "agent", "http", "replica", "config", "json", "snapshot",
-                      "gossip", "state", "net", "dns", "session", "raft", "base"},
-}
-# header -> the modules that may know of it
+
+KV = "kv/util kv kv/catalog kv/acl"
+BASE = KV + " server/base"
+# (directory, patterns of its public headers, the modules or single headers that it may include).
+# A header named *_internal.h is never public.
+MODULES = (
+    ("raft", "raft.h wal.h wal_inspect.h crc32c.h", ""),
+    ("kv/util", "*", ""),
+    ("kv", "*", "kv/util"),
+    ("kv/catalog", "*", "kv/util kv"),
+    ("kv/acl", "*", "kv/util kv kv/catalog"),
+    ("session", "session.h timers.h", KV),
+    ("dns", "dns.h dns_wire.h", KV),
+    ("dns/resolver", "dns_resolver.h", KV + " dns"),
+    ("dns/transport", "", KV + " dns dns/resolver"),
+    ("server/base", "*", "kv/util"),
+    ("server/net", "*", BASE + " raft/crc32c.h"),
+    ("server/state", "*", KV + " session server/base/duration.h"),
+    ("server/regex", "regex.h", BASE),
+    ("server/filter", "filter.h", BASE + " server/regex"),
+    ("server/json", "*", BASE + " server/state"),
+    ("server/explain", "explain.h", BASE + " session server/state"),
+    ("server/snapshot", "snapshot.h archive.h inspect.h", BASE + " raft server/state"),
+    ("server/config", "config.h metadata.h policy.h", BASE + " dns/dns.h server/state"),
+    ("server/gossip/core", "gossip.h gossip_message.h keyring.h", BASE),
+    ("server/gossip", "membership.h pool.h events.h", BASE + " server/net server/gossip/core"),
+    ("server/forward", "upstream.h", BASE + " server/net"),
+    ("server/check", "probe.h script.h", BASE + " server/net"),
+    ("server/mirror", "mirror.h", BASE + " dns/dns.h server/state"),
+    ("server/replica", "replica.h", BASE + " raft session server/net server/state server/snapshot server/gossip"),
+    ("server/reconcile", "reconcile.h reconcile_rules.h", BASE + " server/state server/gossip server/replica"),
+    ("server/agent", "agent.h", BASE + " server/net server/state server/json server/config server/check"),
+    ("server/http", "http.h", BASE + " server/net server/state server/snapshot server/forward server/replica"),
+    ("server/rpc", "rpc.h", BASE + " server/net server/json server/http"),
+    ("server/v1", "v1.h consul_state.h",
+     BASE + " session server/state server/regex server/filter server/json server/explain server/snapshot server/config"
+     " server/gossip/core server/gossip server/replica server/agent server/http"),
+    ("server/daemon", "daemon.h daemon_dns.h",
+     BASE + " dns/dns.h server/net server/state server/config server/gossip server/agent server/http server/v1"),
+    ("server/role", "role.h",
+     BASE + " raft dns/dns.h server/net server/state server/snapshot server/config server/gossip server/forward server/mirror"
+     " server/replica server/reconcile server/agent server/http server/rpc server/v1 server/daemon"),
+    ("server/cli", "cli.h",
+     BASE + " raft server/net server/regex server/snapshot server/config server/check server/agent server/v1/consul_state.h"
+     " server/role"),
+    ("server", "", "kv/util server/cli"),
+)
+PUBLIC = {name: public.split() for name, public, _ in MODULES}
+ALLOWED = {name: allowed.split() for name, _, allowed in MODULES}
+
+# The header of a library, and the directories in or below which it may be used.
 LIBRARIES = {
-    "lmdb.h": {"kv"},
-    "uv.h": {"server"},
-    "llhttp.h": {"server/http", "server/net"},
-    "openssl/ssl.h": {"server/net"},
-    "jansson.h": {"server"},
-    "msgpack.h": {"server/base"},
-    "ares.h": {"dns", "server"},
+    "lmdb.h": ("kv/",),
+    "uv.h": ("server/",),
+    "llhttp.h": ("server/http/", "server/net/"),
+    "openssl/ssl.h": ("server/net/",),
+    "jansson.h": ("server/",),
+    "msgpack.h": ("server/base/",),
+    "ares.h": ("dns/transport/", "server/"),
 }
-TOP = {"server", "raft", "kv", "session", "dns", "tests", "docs", "findings", "CMakeLists.txt", "README.md"}
-# Headers that would make a pure module impure.
-IMPURE = {
-    "raft/raft": {"time.h", "sys/socket.h", "sys/time.h", "unistd.h", "pthread.h", "stdio.h"},
+# The simulators run these files in virtual time, so they must not use clocks, sockets or threads.
+IO_HEADERS = {"time.h", "sys/socket.h", "sys/time.h", "unistd.h", "pthread.h", "stdio.h", "uv.h"}
+FORBIDDEN = {
+    "raft/raft": IO_HEADERS,
     "session/": {"sys/socket.h", "sys/time.h", "pthread.h"},
-    "server/gossip/gossip": {"time.h", "sys/socket.h", "sys/time.h", "unistd.h", "pthread.h", "stdio.h", "uv.h"},
+    "server/gossip/core/": IO_HEADERS,
 }
+TOP_LEVEL = {"server", "raft", "kv", "session", "dns", "tests", "docs", "findings", "CMakeLists.txt", "README.md"}
 
 
-def module_of(path):
-    """The module that a path from the root belongs to: the folder, or in server/ itself the word that
-    its files begin with. None for what is outside all."""
-    parts = re.split(r"[/_.]", path) if re.match(r"server/[a-z_]+\.[ch]$", path) else path.split("/")
-    name = "/".join(parts[:2]) if parts[0] == "server" else parts[0]
-    return name if name in ALLOWED else None
+def is_public(header):
+    module, name = os.path.split(header)
+    return not name.endswith("_internal.h") and any(fnmatch.fnmatch(name, pattern) for pattern in PUBLIC[module])
 
 
-def may_include(module, header):
-    target = module_of(header)
-    if header.endswith("_internal.h"):
-        return target == module
-    return target in (module, "kv") or any(
-        ally in (header, target, target.split("/")[-1]) for ally in ALLOWED[module])
+def include_violation(path, header, quoted):
+    """Returns the reason why the file at `path` must not include `header`, or None."""
+    module, target = os.path.dirname(path), os.path.dirname(header)
+    if not quoted:
+        if not path.startswith(LIBRARIES.get(header, "")):
+            return "%s must not use <%s>" % (module, header)
+        if any(path.startswith(prefix) and header in headers for prefix, headers in FORBIDDEN.items()):
+            return "this file must not do I/O, so it must not use <%s>" % header
+    elif target not in PUBLIC:
+        return "%s is in no module; include paths start at the root of the tree" % header
+    elif target != module and not {target, header} & set(ALLOWED[module]):
+        return "%s must not include %s" % (module, header)
+    elif target != module and not is_public(header):
+        return "%s is private to %s" % (header, target)
+    return None
 
 
-def faults_of(path):
-    module = module_of(path)
-    if module is None:
-        return [(1, "no module is called so: see ALLOWED in tests/check_includes.py")]
-    faults = []
-    with open(os.path.join(ROOT, path), encoding="utf-8") as source:
-        for number, line in enumerate(source, 1):
-            match = re.match(r'\s*#\s*include\s*([<"])([^>"]+)[>"]', line)
-            if not match:
-                continue
-            quote, header = match.groups()
-            if quote == '"':
-                if module_of(header) is None:
-                    faults.append((number, "include paths start at the root: %s" % header))
-                elif not may_include(module, header):
-                    faults.append((number, "%s must not include %s" % (module, header)))
-            elif header in LIBRARIES and not {module, path.split("/", 1)[0]} & LIBRARIES[header]:
-                faults.append((number, "%s must not use <%s>" % (module, header)))
-            else:
-                for prefix, headers in IMPURE.items():
-                    if path.startswith(prefix) and header in headers:
-                        faults.append((number, "%s is pure, no <%s>" % (prefix, header)))
-    return faults
+def files(*tops):
+    return sorted(path for top in tops for path in glob.glob(top + "/**/*.[ch]", root_dir=ROOT, recursive=True))
 
 
-def circles():
-    """Modules that may include themselves by way of others: the table itself would be wrong."""
-    allies = {module: {name for name in ALLOWED
-                       if any(ally in (name, name.split("/")[-1]) for ally in allowed)}
-              for module, allowed in ALLOWED.items()}
-    reached = {module: set(direct) for module, direct in allies.items()}
-    for _ in ALLOWED:
-        for module in ALLOWED:
-            reached[module] |= {far for near in reached[module] for far in allies[near]}
-    return sorted(module for module in ALLOWED if module in reached[module])
+def check_includes(top):
+    if not files(top):
+        yield "%s: no source files found" % top
+    for path in files(top):
+        if os.path.dirname(path) not in PUBLIC:
+            yield "%s: its directory is not listed in MODULES" % path
+            continue
+        with open(os.path.join(ROOT, path), encoding="utf-8") as source:
+            for number, line in enumerate(source, 1):
+                match = re.match(r'\s*#\s*include\s*([<"])([^>"]+)', line)
+                reason = match and include_violation(path, match[2], match[1] == '"')
+                if reason:
+                    yield "%s:%d: %s" % (path, number, reason)
 
 
-def strangers_at_top():
-    """What has no place there, dotfiles and what was built aside."""
-    return sorted(name for name in set(os.listdir(ROOT)) - TOP - {"build"} if not name.startswith("."))
+def check_order():
+    """A module may depend only on earlier ones, which rules out cycles."""
+    earlier = set()
+    for module, allowed in ALLOWED.items():
+        for entry in allowed:
+            if (os.path.dirname(entry) if entry.endswith(".h") else entry) not in earlier:
+                yield "MODULES: %s depends on %s, which is not listed before it" % (module, entry)
+        earlier.add(module)
+
+
+def check_placement():
+    for name in sorted(set(os.listdir(ROOT)) - TOP_LEVEL - {"build"}):
+        if not name.startswith("."):
+            yield "%s: the top of the tree may contain only %s" % (name, ", ".join(sorted(TOP_LEVEL)))
+    for path in files("server"):
+        if os.path.dirname(path) == "server" and path != "server/main.c":
+            yield "%s: main.c is the only C file that belongs directly in server/" % path
+    for path in files("tests/unit"):
+        if os.path.relpath(os.path.dirname(path), "tests/unit") not in {*PUBLIC, "sim", "support"}:
+            yield "%s: a unit test belongs in the directory that is named like its module" % path
 
 
 def main():
-    passed = failed = 0
-    for module in circles():
-        print("FAIL %s: includes itself by way of others" % module)
-        failed = 1
-    strangers = strangers_at_top()
-    for name in strangers:
-        print("FAIL %s: the top of the tree is for %s" % (name, ", ".join(sorted(TOP))))
-    if strangers:
-        failed += 1
-    else:
-        passed += 1
-    for top in ("raft", "kv", "session", "dns", "server"):
-        good = bad = 0
-        for folder, _, files in sorted(os.walk(os.path.join(ROOT, top))):
-            for name in sorted(files):
-                if not name.endswith((".c", ".h")):
-                    continue
-                path = os.path.relpath(os.path.join(folder, name), ROOT)
-                faults = faults_of(path)
-                for number, text in faults:
-                    print("FAIL %s:%d: %s" % (path, number, text))
-                if faults:
-                    bad += 1
-                else:
-                    good += 1
-        print("%s: %d files" % (top, good + bad))
-        if bad or not good:
-            failed += 1
-        else:
-            passed += 1
-    print("%d passed, %d failed" % (passed, failed))
-    return 1 if failed or not passed else 0
+    checks = [check_order(), check_placement()] + [check_includes(top) for top in ("raft", "kv", "session", "dns", "server")]
+    results = [list(check) for check in checks]
+    for violation in sum(results, []):
+        print("FAIL " + violation)
+    failed = sum(bool(violations) for violations in results)
+    print("%d passed, %d failed" % (len(results) - failed, failed))
+    return 1 if failed else 0
 
 
 if __name__ == "__main__":

@@ -3,7 +3,6 @@
 #include <stdlib.h>
 
 #include "kv/catalog/catalog.h"
-#include "server/state/catalog_write.h"
 
 enum { PAIR_WIDTH = 2, TRIPLE_WIDTH = 3 };
 
@@ -292,19 +291,4 @@ bool catalog_check_concerns(const struct catalog_check *check,
                             const struct catalog_service *service)
 {
     return check->service_id.size == 0 || slice_equal_nocase(check->service_id, service->id);
-}
-
-bool catalog_ended_next(struct reader *it, struct uuid *id, struct slice *cause)
-{
-    if (it->failed || it->at == it->end) {
-        return false;
-    }
-    const struct slice bytes = reader_bytes(it, UUID_BYTES);
-    const struct slice text = reader_string(it);
-    if (it->failed) {
-        return false;
-    }
-    memcpy(id->bytes, bytes.data, UUID_BYTES);
-    *cause = text;
-    return true;
 }

@@ -9,7 +9,6 @@
 #include "server/agent/agent_internal.h"
 #include "server/base/log.h"
 #include "server/json/catalog_json.h"
-#include "server/state/catalog_write.h"
 
 enum agent_proposal_kind { AGENT_PROPOSAL_NODE, AGENT_PROPOSAL_SERVICE, AGENT_PROPOSAL_CHECK };
 

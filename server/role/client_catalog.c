@@ -7,7 +7,6 @@
 #include <string.h>
 
 #include "server/http/http.h"
-#include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
 enum {

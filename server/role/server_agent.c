@@ -5,7 +5,6 @@
 #include "server/replica/replica.h"
 #include "server/role/server_acl.h"
 #include "server/state/authorize.h"
-#include "server/state/catalog_write.h"
 
 /* One question, while the replica makes sure that the store may answer it. */
 struct server_agent_fetch {

@@ -7,8 +7,6 @@
 #include <assert.h>
 #include <string.h>
 
-#include "server/state/catalog_write.h"
-
 static bool may_write_service(const struct caller *caller, struct slice name)
 {
     return caller_may(caller, RESOURCE_SERVICE, name, ACCESS_WRITE);

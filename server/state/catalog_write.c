@@ -515,6 +515,21 @@ int catalog_deregister(struct store_txn *txn, uint64_t index, struct session_sta
     return rc;
 }
 
+bool catalog_ended_next(struct reader *it, struct uuid *id, struct slice *cause)
+{
+    if (it->failed || it->at == it->end) {
+        return false;
+    }
+    const struct slice bytes = reader_bytes(it, UUID_BYTES);
+    const struct slice text = reader_string(it);
+    if (it->failed) {
+        return false;
+    }
+    memcpy(id->bytes, bytes.data, UUID_BYTES);
+    *cause = text;
+    return true;
+}
+
 /* --- for sessions --- */
 
 static int sessions_node_get(struct store_txn *txn, struct slice node)

@@ -16,23 +16,6 @@ enum catalog_error {
     CATALOG_EINVAL = -201, /* Consul's text is in the errmsg; nothing has changed */
 };
 
-/* A registration: node and, optionally, a service and any number of checks, applied as a whole or
- * not at all. */
-struct catalog_registration {
-    struct catalog_node node;
-    bool skip_node_update;
-    bool address_optional; /* a transaction's node needs none; not encoded */
-    bool of_member;        /* the leader says so: its name is free for it; not encoded */
-    bool spare_sessions;   /* checks that turn critical end no session yet; not encoded */
-    bool has_service;
-    struct catalog_service service;
-    uint32_t check_count;
-    struct slice checks; /* check_count records, each u32 size + catalog_check_encode bytes */
-};
-void catalog_registration_encode(struct buffer *out,
-                                 const struct catalog_registration *registration);
-bool catalog_registration_decode(struct slice bytes, struct catalog_registration *out);
-
 /* Sessions that a catalog write has ended, each with its cause ("check 'x' critical"). `ended`
  * below is a buffer of these records, appended to; read it with `struct reader it =
  * reader_from(buffer_slice(&ended)); while (catalog_ended_next(&it, ...))`. */

@@ -11,7 +11,6 @@
 #include "server/config/config.h"
 #include "server/json/catalog_json.h"
 #include "server/json/service_json.h"
-#include "server/state/catalog_write.h"
 #include "server/state/command.h"
 #include "server/v1/v1.h"
 

@@ -8,7 +8,6 @@
 #include "kv/catalog/catalog.h"
 #include "server/base/wall.h"
 #include "server/json/catalog_json.h"
-#include "server/state/catalog_write.h"
 #include "server/state/command.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"

@@ -5,7 +5,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "server/state/catalog_write.h"
 #include "session/session.h"
 #include "tests/sim/sim_full.h"
 

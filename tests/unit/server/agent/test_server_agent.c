@@ -8,7 +8,6 @@
 
 #include <cmocka.h>
 
-#include "server/state/catalog_write.h"
 #include "tests/unit/support/agent_fixture.h"
 
 static int setup(void **state)

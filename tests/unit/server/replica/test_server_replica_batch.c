@@ -12,7 +12,6 @@
 #include <signal.h>
 
 #include "kv/kv.h"
-#include "server/state/catalog_write.h"
 #include "tests/unit/support/replica_fixture.h"
 
 enum { MANY = 100, TRIES = 50 };

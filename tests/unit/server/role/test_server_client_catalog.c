@@ -12,7 +12,6 @@
 
 #include "server/net/port.h"
 #include "server/role/client_catalog.h"
-#include "server/state/catalog_write.h"
 
 struct agents_host {
     struct http_fixture http;

@@ -1,6 +1,5 @@
 #include "tests/unit/support/state_fixture.h"
 
-#include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
 static const struct uuid sid1 = {{1, 2, 3, 4}}, sid2 = {{5, 6, 7, 8}};

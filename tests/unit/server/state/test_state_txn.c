@@ -2,7 +2,6 @@
 
 #include "tests/unit/support/state_fixture.h"
 
-#include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
 static const struct uuid sid = {{1, 2, 3, 4}};

@@ -10,7 +10,6 @@
 
 #include "tests/unit/support/http_client.h"
 
-#include "server/state/catalog_write.h"
 #include "server/v1/listing.h"
 
 /* The endpoints as an agent sees them. */

@@ -183,7 +183,7 @@ bool cli_parse(struct cli_call *call, const struct cli_command *command, int arg
             value = argv[i++];
         }
         if (call->given_count == CLI_GIVEN_MAX) {
-            (void)errmsg_set(err, -1, "more than %d options", CLI_GIVEN_MAX);
+            (void)errmsg_set(err, -1, "too many options: the limit is %d", CLI_GIVEN_MAX);
             return false;
         }
         if (!option_check(option, value, err)) {

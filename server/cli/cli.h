@@ -39,7 +39,7 @@ struct cli_option {
 /* The option of commands that print a table or a record: see cli_wants_json. */
 #define CLI_FORMAT                                                                                 \
     {                                                                                              \
-        "format", CLI_OUTPUT, NULL, "pretty, or json for programs."                                \
+        "format", CLI_OUTPUT, NULL, "Output format. Default: pretty."                              \
     }
 
 /* What help calls a value of this kind; empty for a switch. */

@@ -143,7 +143,7 @@ static int acl_show(const struct cli_call *call, const char *method, const char 
 {
     char *text = body == NULL ? NULL : json_dumps(body, JSON_COMPACT);
     struct cli_answer answer = {0};
-    struct errmsg err = {"the answer is no JSON"};
+    struct errmsg err = {"the response is not valid JSON"};
     json_t *root = cli_ask(call, method, path, text == NULL ? SLICE_EMPTY : slice_from_text(text),
                            &answer, &err) == 0
                        ? json_loadb(answer.body.data, answer.body.size, 0, NULL)
@@ -283,7 +283,7 @@ static bool record_take(const struct cli_call *call, json_t *record, const char 
         good = cli_read_data(value, &rules) &&
                (json_object_set_new(record, "Rules",
                                     json_stringn(buffer_slice(&rules).data, rules.size)) == 0 ||
-                cli_fail("The rules are no UTF-8") == 0);
+                cli_fail("The rules are not valid UTF-8") == 0);
         buffer_deinit(&rules);
     } else if (strcmp(option, "valid-datacenter") == 0) {
         record_add(record, "Datacenters", json_string(value));
@@ -465,29 +465,29 @@ static int acl_set_agent_token(const struct cli_call *call)
 
 int cli_login(const struct cli_call *call)
 {
-    return cli_fail("%s: Proconsul has no auth methods. Tokens are made with `acl token create`, "
-                    "and ended with `acl token delete`.",
+    return cli_fail("%s: Proconsul has no auth methods. Create tokens with `acl token create` and "
+                    "revoke them with `acl token delete`.",
                     call->name);
 }
 
 /* --- tables --- */
 
 /* clang-format off */
-#define SHOW CLI_FORMAT, {"meta", CLI_SWITCH, NULL, "Hash and indexes, too."}
-#define ID {"id", CLI_TEXT, NULL, "Its id, or the beginning of it."}
-#define NAME {"name", CLI_TEXT, NULL, "Its name."}
-#define DESCRIPTION {"description", CLI_TEXT, NULL, "What it is for."}
-#define NO_MERGE {"no-merge", CLI_SWITCH, NULL, "What is not given is removed."}
+#define SHOW CLI_FORMAT, {"meta", CLI_SWITCH, NULL, "Also prints the hash and Raft indexes."}
+#define ID {"id", CLI_TEXT, NULL, "ID of the object, or a unique prefix of the ID."}
+#define NAME {"name", CLI_TEXT, NULL, "Name of the policy or role."}
+#define DESCRIPTION {"description", CLI_TEXT, NULL, "Free-form description."}
+#define NO_MERGE {"no-merge", CLI_SWITCH, NULL, "Clears the fields that are not specified."}
 #define RULES DESCRIPTION, \
-    {"rules", CLI_TEXT, NULL, "The rules; @FILE; or - for standard input."}, \
-    {"valid-datacenter", CLI_TEXT, "name", "It counts only there. Repeatable."}
+    {"rules", CLI_TEXT, NULL, "Policy rules, @FILE to read a file, or - to read standard input."}, \
+    {"valid-datacenter", CLI_TEXT, "name", "Limits the policy to a datacenter. Can be repeated."}
 #define HOLDER DESCRIPTION, \
-    {"policy-id", CLI_TEXT, "id", "A policy that it has. Repeatable."}, \
-    {"policy-name", CLI_TEXT, "name", "The same, by name."}, \
-    {"service-identity", CLI_TEXT, "name:dc,...", "The rights of a service. Repeatable."}, \
-    {"node-identity", CLI_TEXT, "name:dc", "The rights of a node's agent. Repeatable."}
-#define ROLES {"role-id", CLI_TEXT, "id", "A role that it has. Repeatable."}, \
-    {"role-name", CLI_TEXT, "name", "The same, by name."}
+    {"policy-id", CLI_TEXT, "id", "ID of a policy to attach. Can be repeated."}, \
+    {"policy-name", CLI_TEXT, "name", "Name of a policy to attach. Can be repeated."}, \
+    {"service-identity", CLI_TEXT, "name:dc,...", "Service identity to attach. Can be repeated."}, \
+    {"node-identity", CLI_TEXT, "name:dc", "Node identity to attach. Can be repeated."}
+#define ROLES {"role-id", CLI_TEXT, "id", "ID of a role to attach. Can be repeated."}, \
+    {"role-name", CLI_TEXT, "name", "Name of a role to attach. Can be repeated."}
 /* clang-format on */
 
 static const struct cli_option show_options[] = {SHOW, {0}};
@@ -499,36 +499,37 @@ static const struct cli_option role_update_options[] = {ID, NAME, HOLDER, NO_MER
 static const struct cli_option token_clone_options[] = {ID, DESCRIPTION, SHOW, {0}};
 static const struct cli_option token_delete_options[] = {ID, {0}};
 static const struct cli_option token_read_options[] = {
-    ID, {"self", CLI_SWITCH, NULL, "The token that asks."}, SHOW, {0}};
+    ID, {"self", CLI_SWITCH, NULL, "Reads the token that is used for this request."}, SHOW, {0}};
 static const struct cli_option token_create_options[] = {
     HOLDER,
     ROLES,
-    {"accessor", CLI_TEXT, "uuid", "Its id; else one is drawn."},
-    {"secret", CLI_TEXT, "uuid", "Its secret; else one is drawn."},
-    {"local", CLI_SWITCH, NULL, "Marks it as for this datacenter."},
-    {"expires-ttl", CLI_DURATION, NULL, "It ends after this time: 1m to 24h."},
+    {"accessor", CLI_TEXT, "uuid", "Accessor ID of the token. Default: a random UUID."},
+    {"secret", CLI_TEXT, "uuid", "Secret ID of the token. Default: a random UUID."},
+    {"local", CLI_SWITCH, NULL, "Marks the token as local to this datacenter."},
+    {"expires-ttl", CLI_DURATION, NULL, "Lifetime of the token, from 1m to 24h."},
     SHOW,
     {0}};
 static const struct cli_option token_update_options[] = {
     ID,
     HOLDER,
     ROLES,
-    {"merge-policies", CLI_SWITCH, NULL, "Keeps the policies that it has."},
-    {"merge-roles", CLI_SWITCH, NULL, "Keeps the roles that it has."},
-    {"merge-service-identities", CLI_SWITCH, NULL, "Keeps the service identities that it has."},
-    {"merge-node-identities", CLI_SWITCH, NULL, "Keeps the node identities that it has."},
+    {"merge-policies", CLI_SWITCH, NULL, "Keeps the token's existing policies."},
+    {"merge-roles", CLI_SWITCH, NULL, "Keeps the token's existing roles."},
+    {"merge-service-identities", CLI_SWITCH, NULL,
+     "Keeps the token's existing service identities."},
+    {"merge-node-identities", CLI_SWITCH, NULL, "Keeps the token's existing node identities."},
     SHOW,
     {0}};
 
 static const struct cli_command policy_commands[] = {
     {.name = "create",
-     .synopsis = "Makes a policy",
+     .synopsis = "Creates a policy",
      .arguments = "[options]",
      .examples = "acl policy create -name patroni -rules @patroni.hcl",
      .options = policy_create_options,
      .run = acl_create},
     {.name = "delete",
-     .synopsis = "Removes a policy",
+     .synopsis = "Deletes a policy",
      .arguments = "[options]",
      .examples = "acl policy delete -name patroni",
      .options = named_options,
@@ -546,7 +547,7 @@ static const struct cli_command policy_commands[] = {
      .options = named_options,
      .run = acl_read},
     {.name = "update",
-     .synopsis = "Changes a policy",
+     .synopsis = "Updates a policy",
      .arguments = "[options]",
      .examples = "acl policy update -name patroni -rules @patroni.hcl",
      .options = policy_update_options,
@@ -556,13 +557,13 @@ static const struct cli_command policy_commands[] = {
 
 static const struct cli_command role_commands[] = {
     {.name = "create",
-     .synopsis = "Makes a role",
+     .synopsis = "Creates a role",
      .arguments = "[options]",
      .examples = "acl role create -name database -policy-name patroni",
      .options = role_create_options,
      .run = acl_create},
     {.name = "delete",
-     .synopsis = "Removes a role",
+     .synopsis = "Deletes a role",
      .arguments = "[options]",
      .examples = "acl role delete -name database",
      .options = named_options,
@@ -580,7 +581,7 @@ static const struct cli_command role_commands[] = {
      .options = named_options,
      .run = acl_read},
     {.name = "update",
-     .synopsis = "Changes a role",
+     .synopsis = "Updates a role",
      .arguments = "[options]",
      .examples = "acl role update -name database -policy-name dns",
      .options = role_update_options,
@@ -590,19 +591,19 @@ static const struct cli_command role_commands[] = {
 
 static const struct cli_command token_commands[] = {
     {.name = "clone",
-     .synopsis = "Makes a token with the rights of another",
+     .synopsis = "Creates a token with the same permissions as an existing token",
      .arguments = "[options]",
      .examples = "acl token clone -id 6bb689be",
      .options = token_clone_options,
      .run = acl_clone},
     {.name = "create",
-     .synopsis = "Makes a token",
+     .synopsis = "Creates a token",
      .arguments = "[options]",
      .examples = "acl token create -policy-name patroni",
      .options = token_create_options,
      .run = acl_create},
     {.name = "delete",
-     .synopsis = "Removes a token",
+     .synopsis = "Deletes a token",
      .arguments = "[options]",
      .examples = "acl token delete -id 6bb689be",
      .options = token_delete_options,
@@ -620,7 +621,7 @@ static const struct cli_command token_commands[] = {
      .options = token_read_options,
      .run = acl_read},
     {.name = "update",
-     .synopsis = "Changes a token",
+     .synopsis = "Updates a token",
      .arguments = "[options]",
      .examples = "acl token update -id anonymous -merge-policies -policy-name dns",
      .options = token_update_options,
@@ -630,21 +631,27 @@ static const struct cli_command token_commands[] = {
 
 const struct cli_command cli_acl_commands[] = {
     {.name = "bootstrap",
-     .synopsis = "Makes the first token, which may do everything",
+     .synopsis = "Creates the initial management token, which has all permissions",
      .arguments = "[options]",
      .examples = "acl bootstrap",
      .options = show_options,
      .run = acl_bootstrap},
-    {.name = "policy", .synopsis = "Sets of rules", .commands = policy_commands},
-    {.name = "role", .synopsis = "Sets of policies", .commands = role_commands},
+    {.name = "policy",
+     .synopsis = "Manages policies (named sets of rules)",
+     .commands = policy_commands},
+    {.name = "role",
+     .synopsis = "Manages roles (named sets of policies)",
+     .commands = role_commands},
     {.name = "set-agent-token",
-     .synopsis = "Gives an agent one of the tokens that it uses by itself",
+     .synopsis = "Sets one of the ACL tokens in an agent's configuration",
      .arguments = "[options] TYPE TOKEN",
-     .about = "TYPE is default, agent, master or replication. TOKEN may be @FILE, or - for "
-              "standard input.",
+     .about = "TYPE is default, agent, master or replication. TOKEN is the secret ID, @FILE to "
+              "read a file, or - to read standard input.",
      .examples = "acl set-agent-token agent @agent.token",
      .arguments_max = 2,
      .run = acl_set_agent_token},
-    {.name = "token", .synopsis = "What clients show", .commands = token_commands},
+    {.name = "token",
+     .synopsis = "Manages tokens (the credentials that clients send)",
+     .commands = token_commands},
     {0},
 };

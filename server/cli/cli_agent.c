@@ -9,10 +9,9 @@
 
 static void cli_agent_usage(FILE *out)
 {
-    (void)fprintf(out, "Usage: consul agent [options]\n\n"
-                       "  Runs a Proconsul server, or without -server a client agent, until it "
-                       "is interrupted.\n  All of Consul's flags are taken; "
-                       "docs/reference/configuration.md says what becomes of each.\n\n");
+    (void)fprintf(out, "Usage: consul agent [options]\n\n  Runs a Proconsul server (with -server) "
+                       "or a client agent until it is interrupted.\n  All Consul flags are "
+                       "accepted. See docs/reference/configuration.md for their effects.\n\n");
     config_print_flags(out);
 }
 

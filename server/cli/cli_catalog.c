@@ -249,7 +249,7 @@ int cli_session_destroy(const struct cli_call *call)
     int rc;
 
     if (call->argc != 1) {
-        return cli_misuse(call, "The ID of one session must be given");
+        return cli_misuse(call, "A single session ID must be specified");
     }
     buffer_append_text(&path, "/v1/session/destroy/");
     cli_put_escaped(&path, call->argv[0]);

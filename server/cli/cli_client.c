@@ -13,19 +13,21 @@
 
 const struct cli_option cli_client_options[] = {
     {"http-addr", CLI_TEXT, "address",
-     "Where the agent is (CONSUL_HTTP_ADDR); 127.0.0.1:8500. With https:// or "
-     "CONSUL_HTTP_SSL=true in TLS; also unix://PATH."},
-    {"token", CLI_TEXT, "value", "Token to send (CONSUL_HTTP_TOKEN)."},
-    {"token-file", CLI_TEXT, "path", "File that holds it (CONSUL_HTTP_TOKEN_FILE)."},
-    {"datacenter", CLI_TEXT, "name", "The datacenter to ask."},
-    {"stale", CLI_SWITCH, NULL, "Any server may answer, not the leader alone."},
-    {"ca-file", CLI_TEXT, "path", "Whom to trust: a file in PEM (CONSUL_CACERT)."},
+     "Address of the agent (CONSUL_HTTP_ADDR). Use https:// or CONSUL_HTTP_SSL=true for TLS, or "
+     "unix://PATH for a Unix socket. Default: 127.0.0.1:8500."},
+    {"token", CLI_TEXT, "value", "ACL token to send (CONSUL_HTTP_TOKEN)."},
+    {"token-file", CLI_TEXT, "path", "File that contains the ACL token (CONSUL_HTTP_TOKEN_FILE)."},
+    {"datacenter", CLI_TEXT, "name", "Datacenter to query. Default: the agent's datacenter."},
+    {"stale", CLI_SWITCH, NULL,
+     "Allows any server to respond, even without a leader. The data may be out of date."},
+    {"ca-file", CLI_TEXT, "path", "PEM file of trusted CA certificates (CONSUL_CACERT)."},
     {"ca-path", CLI_TEXT, "path",
-     "Or a folder of such files (CONSUL_CAPATH); else the system's authorities."},
-    {"client-cert", CLI_TEXT, "path", "Our certificate (CONSUL_CLIENT_CERT)."},
-    {"client-key", CLI_TEXT, "path", "And its key (CONSUL_CLIENT_KEY)."},
+     "Directory of trusted CA certificates (CONSUL_CAPATH). Without -ca-file or -ca-path, the "
+     "system's CAs are trusted."},
+    {"client-cert", CLI_TEXT, "path", "Client certificate to present (CONSUL_CLIENT_CERT)."},
+    {"client-key", CLI_TEXT, "path", "Private key of the client certificate (CONSUL_CLIENT_KEY)."},
     {"tls-server-name", CLI_TEXT, "name",
-     "The name in the server's certificate (CONSUL_TLS_SERVER_NAME)."},
+     "Name to expect in the agent's certificate (CONSUL_TLS_SERVER_NAME)."},
     {0},
 };
 
@@ -338,7 +340,7 @@ json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned s
         client_quote_flags(&answer->body, &quoted);
         root = json_loadb(quoted.data, quoted.size, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
         if (root == NULL) {
-            (void)errmsg_set(err, -1, "the answer is not understood");
+            (void)errmsg_set(err, -1, "the response is not valid JSON");
         }
     } else if (answer->status == 404) {
         root = json_array();

@@ -145,7 +145,7 @@ int cli_debug(const struct cli_call *call)
         (void)snprintf(debug.folder, sizeof(debug.folder), "%s", cli_option(call, "output"));
     }
     if (mkdir(debug.folder, 0700) != 0) {
-        return cli_fail("Capture validation failed: cannot make %s: %s", debug.folder,
+        return cli_fail("Capture validation failed: cannot create directory %s: %s", debug.folder,
                         strerror(errno));
     }
     debug_run(&debug, duration_s, interval_s);

@@ -95,8 +95,8 @@ int cli_event(const struct cli_call *call)
 int cli_exec(const struct cli_call *call)
 {
     (void)call;
-    return cli_fail("Remote execution is not supported: agents run no commands for others, as "
-                    "Consul's do not either unless disable_remote_exec is false. Use ssh.");
+    return cli_fail("Remote execution is not supported. Proconsul always behaves like Consul with "
+                    "disable_remote_exec = true. Use ssh instead.");
 }
 
 /* --- rtt --- */

@@ -84,7 +84,7 @@ static int exchange_take_body(struct exchange *exchange)
         buffer_append_slice(&exchange->answer->body, body);
         answer_drop_body(&exchange->parser);
         return exchange->answer->body.failed || exchange->answer->body.size > CLI_ANSWER_BYTES_MAX
-                   ? errmsg_set(exchange->err, -1, "the answer is too long")
+                   ? errmsg_set(exchange->err, -1, "the response is too large")
                    : 0;
     }
     cli_progress((exchange->file_bytes += body.size) / 1024, exchange->request->progress);

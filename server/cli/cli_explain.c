@@ -78,7 +78,7 @@ static void print_span(const json_t *span)
                      ? "now"
                      : local_time(span, "To", "%F %T", to),
                  lasted);
-    print_harmless(held ? text_of(span, "Holder") : SLICE_LITERAL("NOBODY"));
+    print_harmless(held ? text_of(span, "Holder") : SLICE_LITERAL("NO HOLDER"));
     (void)printf("%s", text_of(span, "Node").size > 0 ? " on " : "");
     print_harmless(text_of(span, "Node"));
     (void)putchar('\n');
@@ -112,20 +112,22 @@ static void print_answer(const json_t *answer, const char *subject, const char *
     char begins[WALL_TEXT_BYTES];
 
     if (json_is_true(json_object_get(answer, "Truncated"))) {
-        (void)printf("These are the latest events. /v1/operator/journal has the earlier ones.\n");
+        (void)printf(
+            "Only the latest events are shown. See /v1/operator/journal for earlier events.\n");
     }
     if (json_object_get(answer, "JournalBegins") == NULL) {
-        (void)printf("The journal is empty: disable_journal is set, or a server runs a version "
-                     "without it.\n");
+        (void)printf("The journal is empty. Either disable_journal is set, or a server runs a "
+                     "version that has no journal.\n");
     } else if (json_array_size(strcmp(subject, "key") == 0 ? spans : events) == 0) {
-        (void)printf("The journal, which begins %s, has nothing of the %s %s in that time.\nIs the "
-                     "name right, and may the token read sessions and nodes?\n",
-                     local_time(answer, "JournalBegins", "%F %T", begins), subject, name);
+        (void)printf(
+            "The journal (kept since %s) has no history of %s %s in this time range.\nCheck the "
+            "name, and check that the token can read sessions and nodes.\n",
+            local_time(answer, "JournalBegins", "%F %T", begins), subject, name);
     }
     print_events(events);
     for (size_t i = 0; i < json_array_size(spans); i++) {
         if (i == 0) {
-            (void)printf("\n%-19s  %-19s  %9s  %s\n", "From", "To", "For", "Holder");
+            (void)printf("\n%-19s  %-19s  %9s  %s\n", "From", "To", "Duration", "Holder");
         }
         print_span(json_array_get(spans, i));
     }
@@ -141,7 +143,7 @@ int cli_explain(const struct cli_call *call)
     if (call->argc == 0 || (strcmp(subject, "key") != 0 && strcmp(subject, "node") != 0 &&
                             strcmp(subject, "service") != 0)) {
         return cli_misuse(call,
-                          "Name a key, or \"node NAME\", or \"service NAME\", behind the options.");
+                          "Specify KEY, \"node NAME\" or \"service NAME\" after the options.");
     }
     const char *name = call->argv[call->argc - 1] + (call->argv[call->argc - 1][0] == '/');
 
@@ -166,10 +168,9 @@ int cli_explain(const struct cli_call *call)
         print_answer(answer, subject, name);
     }
     if (json_is_false(json_object_get(answer, "KnownLeader"))) {
-        (void)fprintf(
-            stderr,
-            "\nThe server that has answered has NO LEADER now. What has happened since is not in "
-            "the journal yet.\nSee `proconsul members`: more than half of the servers must run.\n");
+        (void)fprintf(stderr, "\nThe server that responded has NO LEADER. Events since it lost the "
+                              "leader are not in the journal yet.\nRun `proconsul members` and "
+                              "check that more than half of the servers are alive.\n");
     }
     json_decref(answer);
     return 0;

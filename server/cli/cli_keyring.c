@@ -121,7 +121,8 @@ int cli_keyring(const struct cli_call *call)
         action = wanted ? i : action;
     }
     if (action == KEYRING_ACTIONS) {
-        return cli_misuse(call, "One of -list, -list-primary, -install, -use, -remove is needed");
+        return cli_misuse(
+            call, "One of -list, -list-primary, -install, -use or -remove must be specified");
     }
     const char *relay = cli_option(call, "relay-factor");
     const long factor = relay == NULL ? 0 : strtol(relay, NULL, 0);

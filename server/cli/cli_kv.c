@@ -430,7 +430,7 @@ int cli_kv_import(const struct cli_call *call)
 
         if (!json_is_array(list)) {
             (void)fprintf(stderr, "Cannot unmarshal data: %s\n",
-                          list == NULL ? problem.text : "it is no list of entries");
+                          list == NULL ? problem.text : "expected a JSON array of entries");
             good = false;
         }
         for (size_t i = 0; good && i < json_array_size(list); i++) {

@@ -80,7 +80,8 @@ static int manual_page(void)
         ".SH NAME\nproconsul, consul \\- lock manager and service registry for PostgreSQL\n"
         ".SH SYNOPSIS\n.B proconsul\n.I command\n[options] [arguments]\n"
         ".SH DESCRIPTION\n"
-        "One program is server, client agent and command line. It answers as Consul does.\n"
+        "Proconsul is a replacement for Consul in Patroni and PostgreSQL clusters.\n"
+        "The same program runs as a server, a client agent and a command-line client.\n"
         ".SH COMMANDS\n",
         PROCONSUL_VERSION);
     while ((command = manual_next(&walk)) != NULL) {
@@ -103,10 +104,11 @@ static int manual_page(void)
             (void)printf(".fi\n");
         }
     }
-    (void)printf(".SH \"HTTP API OPTIONS\"\nCommands that ask an agent take these, too.\n");
+    (void)printf(".SH \"HTTP API OPTIONS\"\n"
+                 "All commands that contact an agent also accept these options.\n");
     manual_options(cli_client_options);
-    (void)printf(".SH \"EXIT STATUS\"\n0 when all went well, else 1, unless a command says "
-                 "otherwise; 127 for an unknown command.\n");
+    (void)printf(".SH \"EXIT STATUS\"\nThe exit status is 0 on success, 1 on failure and 127 for "
+                 "an unknown command, unless the command's description says otherwise.\n");
     return 0;
 }
 
@@ -210,5 +212,5 @@ int cli_completion(const struct cli_call *call)
     if (strcmp(shell, "fish") == 0) {
         return completion_fish();
     }
-    return cli_misuse(call, "One of bash, zsh and fish must be named");
+    return cli_misuse(call, "A shell must be specified: bash, zsh or fish");
 }

@@ -98,11 +98,12 @@ static void check_members(struct migration *migration, const json_t *members)
             later += minor != NULL && strtol(minor + 1, NULL, 10) >= 10;
         }
     }
-    say(migration, NULL, "Consul %s, %u agents, %u new servers",
+    say(migration, NULL, "Found Consul %s with %u client agents, and %u Proconsul servers",
         text_at(migration->old_self, "Config.Version"), agents, ours);
     if (later > 0) {
         say(migration, &migration->losses,
-            "Left out: streaming. %u agents of 1.10 or later need use_streaming_backend = false",
+            "Left out: streaming. %u agents run Consul 1.10 or later and need "
+            "use_streaming_backend = false",
             later);
     }
 }
@@ -116,33 +117,36 @@ static void check_settings(struct migration *migration)
         bool holds;
         const char *text;
     } obstacles[] = {
-        {at(ours, "Member.Tags.cluster") == NULL, "-http-addr must name a server of Proconsul"},
+        {at(ours, "Member.Tags.cluster") == NULL,
+         "-http-addr must be the address of a Proconsul server"},
         /* That also keeps the state of servers which are in use from being replaced. */
         {json_integer_value(json_object_get(migration->rivals, text_at(old, "Config.NodeName"))) !=
              SERF_ALIVE,
-         "-from must name a server of Consul's, and the new servers must have joined it"},
+         "-from must be the address of a running Consul server, and the Proconsul servers must "
+         "have joined it"},
         {acls != json_is_true(at(ours, "DebugConfig.ACLsEnabled")) ||
              (acls && policy != NULL &&
               !json_equal(policy, at(ours, "DebugConfig.ACLDefaultPolicy"))),
-         "acl.enabled and acl.default_policy must be the same on both sides"},
+         "acl.enabled and acl.default_policy must be the same in Consul and Proconsul"},
         {is(old, "Stats.serf_lan.encrypted", "true") &&
              !json_is_true(at(ours, "DebugConfig.AdmitsConsulAgents")),
-         "Consul's agents cannot show the gossip key on port 8300: set consul_agent_cidrs"},
+         "Consul agents cannot authenticate with the gossip key on port 8300. Add their networks "
+         "to consul_agent_cidrs on the Proconsul servers"},
         {is(old, "Member.Tags.use_tls", "1") && is(ours, "DebugConfig.CertFile", ""),
-         "Consul's servers speak TLS: give the new ones certificates of the same authority"},
+         "the Consul servers use TLS. Give the Proconsul servers certificates from the same CA"},
         {json_is_true(at(old, "DebugConfig.AutoEncryptAllowTLS")) ||
              json_is_true(at(old, "DebugConfig.AutoConfig.Authorizer.Enabled")),
-         "agents with auto_encrypt or auto_config would not start again: give them files, and "
-         "switch it off"},
+         "agents that use auto_encrypt or auto_config could not restart after the migration. Give "
+         "them certificate and configuration files, and disable both features"},
     };
 
     for (size_t i = 0; i < sizeof(obstacles) / sizeof(obstacles[0]); i++) {
         if (obstacles[i].holds) {
-            say(migration, &migration->obstacles, "Obstacle: %s", obstacles[i].text);
+            say(migration, &migration->obstacles, "Cannot migrate: %s", obstacles[i].text);
         }
     }
     if (strtol(text_at(old, "Stats.consul.known_datacenters"), NULL, 10) > 1) {
-        say(migration, &migration->losses, "Left out: the other datacenters");
+        say(migration, &migration->losses, "Left out: federation with other datacenters");
     }
 }
 
@@ -160,7 +164,9 @@ static bool check(struct migration *migration)
     check_members(migration, members);
     check_settings(migration);
     json_decref(members);
-    return migration->obstacles == 0 || errmsg_set(&migration->err, false, "nothing was copied");
+    return migration->obstacles == 0 ||
+           errmsg_set(&migration->err, false,
+                      "the configuration checks failed, so nothing was copied");
 }
 
 /* --- copying and comparing --- */
@@ -172,7 +178,8 @@ static bool copy(struct migration *migration)
     char *rest = NULL;
 
     if (fd < 0) {
-        return errmsg_set_errno(&migration->err, false, "no room for the snapshot");
+        return errmsg_set_errno(&migration->err, false,
+                                "failed to create an in-memory file for the snapshot");
     }
     const bool ok = cli_send(&migration->old,
                              &(struct cli_request){.method = "GET",
@@ -257,14 +264,14 @@ static bool compare_list(struct migration *migration, const char *path, const ch
 
         if (json_object_get(migration->rivals, text_at(record, "Node")) != NULL) {
             say(migration, &migration->losses,
-                "Left out: %s, which ends with the node of Consul's server %s",
+                "Left out: %s, because it belongs to the Consul server %s, which will be removed",
                 text_at(record, name), text_at(record, "Node"));
         } else if (json_object_get(known, text) != NULL) {
             ++*same;
         } else if ((migration->frozen ||
                     (uint64_t)json_integer_value(at(record, "ModifyIndex")) <= migration->index) &&
                    migration->differences++ < MIGRATE_DIFFERENCES_SHOWN) {
-            say(migration, NULL, "Differs: %s in %s", text_at(record, name), path);
+            say(migration, NULL, "Mismatch: %s in %s", text_at(record, name), path);
         }
         free(text);
     }
@@ -300,11 +307,13 @@ static bool compare(struct migration *migration)
     json_decref(names);
     if (ok) {
         say(migration, NULL,
-            "The same on both sides at index %" PRIu64 ": %u keys, %u sessions, %u services",
+            "Consul and Proconsul match at index %" PRIu64 ": %u keys, %u sessions, %u services",
             migration->index, keys, sessions, services);
     }
-    return ok && (migration->differences == 0 ||
-                  errmsg_set(&migration->err, false, "%u records differ", migration->differences));
+    return ok &&
+           (migration->differences == 0 ||
+            errmsg_set(&migration->err, false, "%u records differ between Consul and Proconsul",
+                       migration->differences));
 }
 
 /* --- switching --- */
@@ -342,19 +351,20 @@ static bool is_ready(struct migration *migration, uint64_t copy_ms)
         }
     }
     if (migration->obstacles == 0 && !is(migration->old_self, "Stats.consul.leader", "true")) {
-        say(migration, &migration->obstacles, "Next: wait until Consul's last server leads");
+        say(migration, &migration->obstacles,
+            "Next: wait until the last Consul server is the leader");
     }
     if (!duration_parse(json_slice(at(migration->old_self, "DebugConfig.LeaveDrainTime")),
                         &drain_ns, NULL) ||
         (int64_t)copy_ms * 2 > drain_ns / 1000000) {
         say(migration, &migration->obstacles,
-            "Next: give Consul's last server a performance.leave_drain_time of %" PRIu64
-            "s, for the copy; requests will fail meanwhile",
+            "Next: on the last Consul server, set performance.leave_drain_time to %" PRIu64
+            "s to allow time for the copy. Requests will fail during the copy",
             1 + copy_ms * 3 / 1000);
     }
     if (migration->losses > 0 && !cli_option_on(migration->ours, "accept-losses")) {
         say(migration, &migration->obstacles,
-            "Next: if nobody needs what is left out, add -accept-losses");
+            "Next: if you do not need the items that are left out, add -accept-losses");
     }
     return migration->obstacles == 0;
 }
@@ -363,7 +373,7 @@ static bool freeze(struct migration *migration)
 {
     const uint64_t deadline_ms = wall_now_ms() + MIGRATE_LEAVE_MS;
 
-    say(migration, NULL, "Telling Consul's last server to leave");
+    say(migration, NULL, "Asking the last Consul server to leave");
     /* It would answer only when it is gone. */
     int status = ask(migration, &migration->old, "PUT", "/v1/agent/leave", 1);
 
@@ -373,7 +383,7 @@ static bool freeze(struct migration *migration)
     }
     migration->frozen = status == 500 && strstr(migration->err.text, "No cluster leader") != NULL;
     if (migration->frozen) {
-        say(migration, NULL, "Consul takes no more writes");
+        say(migration, NULL, "Consul has stopped accepting writes");
     }
     return migration->frozen;
 }
@@ -395,7 +405,9 @@ static bool copy_last(struct migration *migration)
     }
     /* A server that has never been a follower refuses stale reads now, but for snapshots. */
     if (copied && !compare(migration) && migration->differences == 0) {
-        say(migration, NULL, "Not compared again, the archive's checksums must do: %s",
+        say(migration, NULL,
+            "Skipped the final comparison; the copy was verified only by the snapshot's checksums: "
+            "%s",
             migration->err.text);
     }
     return copied && migration->differences == 0;
@@ -426,30 +438,32 @@ static int migrate(struct migration *migration)
     sigset_t all;
 
     if (!check(migration) || !copy(migration) || !compare(migration)) {
-        return cli_fail("Error: %s. Consul goes on as before.", migration->err.text);
+        return cli_fail("Error: %s. Consul is unaffected.", migration->err.text);
     }
     if (!is_ready(migration, wall_now_ms() - migration->began_ms)) {
-        return switches ? cli_fail("Error: not switched. Consul goes on as before.") : 0;
+        return switches ? cli_fail("Error: not ready to switch; complete the steps above first. "
+                                   "Consul is unaffected.")
+                        : 0;
     }
     if (!switches) {
-        say(migration, NULL, "Ready: run this again with -switch");
+        say(migration, NULL, "Ready: run this command again with -switch to migrate");
         return 0;
     }
     /* From here on nobody would serve the agents if we stopped half way. */
     (void)sigfillset(&all);
     (void)sigprocmask(SIG_BLOCK, &all, NULL);
     if (!freeze(migration) || !copy_last(migration)) {
-        return cli_fail("Error: %s. Nothing is lost: start Consul's last server again NOW, and "
-                        "`consul join` it to an agent.",
+        return cli_fail("Error: %s. No data was lost. Restart the last Consul server NOW, and run "
+                        "`consul join` on it with the address of an agent.",
                         migration->err.text);
     }
     if (!prune(migration)) {
-        return cli_fail("Error: %s. The state is here: run `proconsul force-leave -prune` for each "
-                        "of Consul's servers NOW.",
+        return cli_fail("Error: %s. The data was copied to Proconsul. To finish the migration, run "
+                        "`proconsul force-leave -prune NAME` for each Consul server NOW.",
                         migration->err.text);
     }
     say(migration, NULL,
-        "Switched: the new servers serve the agents. Never start Consul's again with their old "
+        "Switched: the agents now use Proconsul. Never restart the Consul servers with their old "
         "data");
     return 0;
 }
@@ -460,7 +474,7 @@ int cli_migrate(const struct cli_call *call)
     const char *from = cli_option_text(call, "from");
 
     if (from == NULL || call->given_count == CLI_GIVEN_MAX) {
-        return cli_misuse(call, "-from must name one of Consul's servers");
+        return cli_misuse(call, "-from must be the address of a Consul server");
     }
     struct migration migration = {
         .old = *call, .ours = call, .rivals = json_object(), .began_ms = wall_now_ms()};

@@ -62,9 +62,9 @@ static const char *operator_folder(const struct cli_call *call)
     const char *folder = cli_option_text(call, "data-dir");
 
     if (folder == NULL) {
-        (void)cli_misuse(call, "-data-dir is missing: the folder to look into");
+        (void)cli_misuse(call, "-data-dir is missing: specify the server's data directory");
     } else if (strlen(folder) > OPERATOR_PATH_BYTES_MAX - sizeof("/snapshots")) {
-        (void)cli_fail("the data directory's name is too long");
+        (void)cli_fail("the -data-dir path is too long");
         folder = NULL;
     }
     return folder;

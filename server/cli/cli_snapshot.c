@@ -55,7 +55,7 @@ static bool name_append(struct buffer *out, const char *list, const char *word, 
         return true;
     }
     if (strchr(text, '/') != NULL) {
-        (void)fprintf(stderr, "Error: %s is \"%s\", which cannot be part of a file's name\n", word,
+        (void)fprintf(stderr, "Error: %s is \"%s\", which cannot be part of a file name\n", word,
                       text);
         return false;
     }
@@ -229,7 +229,7 @@ int cli_snapshot_save(const struct cli_call *call)
     struct buffer name = {0};
 
     if (format != NULL && strcmp(format, "consul") != 0) {
-        return cli_fail("-format must be consul, or be left out");
+        return cli_fail("-format must be \"consul\" or omitted");
     }
     const int status =
         path != NULL && snapshot_name(call, path, &name) ? snapshot_save_as(call, name.data) : 1;

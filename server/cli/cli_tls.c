@@ -91,8 +91,9 @@ static int pair_save(const struct tls_pair *pair, const struct tls_pair *issuer,
     if (!good || X509_sign(pair->certificate, issuer->key, EVP_sha256()) == 0) {
         const char *reason = ERR_reason_error_string(ERR_peek_error());
 
-        return cli_fail("Cannot make the certificate; check names, addresses and -days: %s",
-                        reason != NULL ? reason : "out of range");
+        return cli_fail(
+            "Failed to create the certificate (check the names, addresses and -days): %s",
+            reason != NULL ? reason : "out of range");
     }
     for (int i = 0; i < 2; i++) {
         const int fd =
@@ -130,7 +131,8 @@ static int pair_load(struct tls_pair *pair)
     BIO_free(certificate);
     BIO_free(key);
     if (pair->certificate == NULL || pair->key == NULL) {
-        return cli_fail("Error reading CA: %s is missing or no PEM; `tls ca create` makes it",
+        return cli_fail("Error reading CA: %s is missing or is not a PEM file. Run `tls ca create` "
+                        "to create a CA",
                         pair->files[pair->certificate != NULL]);
     }
     return X509_check_private_key(pair->certificate, pair->key) == 1
@@ -232,8 +234,8 @@ static int tls_cert_create(const struct cli_call *call)
 
     if (status == 0) {
         (void)printf("%s==> Using %s and %s\n",
-                     server ? "==> WARNING: whoever has a server's certificate can read and change "
-                              "everything,\n    all tokens included. Keep it on the servers.\n"
+                     server ? "==> WARNING: A server certificate and its key grant full access to "
+                              "all data,\n    including ACL tokens. Copy them only to servers.\n"
                             : "",
                      ca.files[0], ca.files[1]);
         status = cert_make(call, &ca, server ? "server" : client ? "client" : "cli");
@@ -243,27 +245,31 @@ static int tls_cert_create(const struct cli_call *call)
 }
 
 static const struct cli_option ca_options[] = {
-    {"days", CLI_UINT, NULL, "For how long it is valid; 1825."},
-    {"domain", CLI_TEXT, NULL, "Of the cluster; consul."},
-    {"name-constraint", CLI_SWITCH, NULL, "It signs only for the domain and localhost."},
-    {"additional-name-constraint", CLI_TEXT, "name", "And for this name. Repeatable."},
+    {"days", CLI_UINT, NULL, "Number of days that the CA is valid. Default: 1825."},
+    {"domain", CLI_TEXT, NULL, "DNS domain of the cluster. Default: consul."},
+    {"name-constraint", CLI_SWITCH, NULL,
+     "Restricts the CA to names in the cluster's domain and localhost."},
+    {"additional-name-constraint", CLI_TEXT, "name",
+     "Additional name to allow with -name-constraint. Can be repeated."},
     {0}};
 static const struct cli_option cert_options[] = {
-    {"server", CLI_SWITCH, NULL, "For a server."},
-    {"client", CLI_SWITCH, NULL, "For a client agent."},
-    {"cli", CLI_SWITCH, NULL, "For the command line and other clients."},
-    {"node", CLI_TEXT, "name", "With -server: for NAME.server.dc1.consul, too."},
-    {"additional-dnsname", CLI_TEXT, "name", "For this name, too. Repeatable."},
-    {"additional-ipaddress", CLI_TEXT, "ip", "For this address, too. Repeatable."},
-    {"ca", CLI_TEXT, "file", "The authority; consul-agent-ca.pem."},
-    {"key", CLI_TEXT, "file", "Its key; consul-agent-ca-key.pem."},
-    {"days", CLI_UINT, NULL, "For how long it is valid; 365."},
-    {"dc", CLI_TEXT, NULL, "The datacenter; dc1."},
-    {"domain", CLI_TEXT, NULL, "Of the cluster; consul."},
+    {"server", CLI_SWITCH, NULL, "Creates a certificate for a server."},
+    {"client", CLI_SWITCH, NULL, "Creates a certificate for a client agent."},
+    {"cli", CLI_SWITCH, NULL, "Creates a certificate for the command line and other API clients."},
+    {"node", CLI_TEXT, "name", "With -server, adds the DNS name NAME.server.DC.DOMAIN."},
+    {"additional-dnsname", CLI_TEXT, "name",
+     "Additional DNS name for the certificate. Can be repeated."},
+    {"additional-ipaddress", CLI_TEXT, "ip",
+     "Additional IP address for the certificate. Can be repeated."},
+    {"ca", CLI_TEXT, "file", "CA certificate. Default: consul-agent-ca.pem."},
+    {"key", CLI_TEXT, "file", "Private key of the CA. Default: consul-agent-ca-key.pem."},
+    {"days", CLI_UINT, NULL, "Number of days that the certificate is valid. Default: 365."},
+    {"dc", CLI_TEXT, NULL, "Name of the datacenter. Default: dc1."},
+    {"domain", CLI_TEXT, NULL, "DNS domain of the cluster. Default: consul."},
     {0}};
 static const struct cli_command ca_commands[] = {
     {.name = "create",
-     .synopsis = "Makes an authority in this folder",
+     .synopsis = "Creates a CA certificate and key in the current directory",
      .arguments = "[options]",
      .examples = "tls ca create",
      .options = ca_options,
@@ -273,7 +279,7 @@ static const struct cli_command ca_commands[] = {
 };
 static const struct cli_command cert_commands[] = {
     {.name = "create",
-     .synopsis = "Makes a certificate and its key in this folder",
+     .synopsis = "Creates a certificate and key in the current directory",
      .arguments = "[options]",
      .examples = "tls cert create -server -additional-ipaddress 10.0.0.1",
      .options = cert_options,
@@ -282,7 +288,7 @@ static const struct cli_command cert_commands[] = {
     {0},
 };
 const struct cli_command cli_tls_commands[] = {
-    {.name = "ca", .synopsis = "Authorities", .commands = ca_commands},
-    {.name = "cert", .synopsis = "Certificates", .commands = cert_commands},
+    {.name = "ca", .synopsis = "Manages certificate authorities (CAs)", .commands = ca_commands},
+    {.name = "cert", .synopsis = "Manages certificates", .commands = cert_commands},
     {0},
 };

@@ -383,7 +383,7 @@ static int watch_for_agent(const struct cli_call *outer)
     }
     const int status =
         getppid() != json_integer_value(json_object_get(input, "parent"))
-            ? cli_fail("-plan is for the agent that has started this process")
+            ? cli_fail("-plan is an internal option that only the parent agent can use")
         : argv != NULL && run.type != NULL &&
                 cli_parse(&call, outer->command, (int)json_array_size(words), argv, &err)
             ? watch_follow(&run)

@@ -19,90 +19,99 @@ struct verdict {
 
 static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_EVIDENCE] = "",
-    [JOURNAL_SESSION_CREATED] = "The session {Holder} began on {Node}[, with a TTL of {TTL}]",
-    [JOURNAL_SESSION_ENDED] = "The session {Holder} ended",
-    [JOURNAL_LOCK_ACQUIRED] = "{Holder} on {Node} took {Key}",
-    [JOURNAL_LOCK_RELEASED] = "{Holder} gave up {Key}",
+    [JOURNAL_SESSION_CREATED] = "Session {Holder} was created on {Node}[ with a TTL of {TTL}]",
+    [JOURNAL_SESSION_ENDED] = "Session {Holder} ended",
+    [JOURNAL_LOCK_ACQUIRED] = "{Holder} on {Node} acquired {Key}",
+    [JOURNAL_LOCK_RELEASED] = "{Holder} released {Key}",
     [JOURNAL_LOCK_LOST] = "{Holder} LOST {Key}",
-    [JOURNAL_LOCK_REFUSED] = "{Holder} asked in vain for {Key}",
-    [JOURNAL_CHECK_CHANGED] = "The check {Check} on {Node} turned {Status}",
-    [JOURNAL_SERVICE_REGISTERED] = "{Service} was registered on {Node}[, tagged {Detail}]",
-    [JOURNAL_SERVICE_REMOVED] = "{Service} was removed from {Node}",
-    [JOURNAL_MEMBER_ALIVE] = "{Node} joined, or answered again",
-    [JOURNAL_MEMBER_FAILED] = "{Node} was declared failed, and DNS stopped naming its services",
+    [JOURNAL_LOCK_REFUSED] = "{Holder} failed to acquire {Key}",
+    [JOURNAL_CHECK_CHANGED] = "Check {Check} on {Node} changed to {Status}",
+    [JOURNAL_SERVICE_REGISTERED] =
+        "Service {Service} was registered on {Node}[ with tags {Detail}]",
+    [JOURNAL_SERVICE_REMOVED] = "Service {Service} was deregistered from {Node}",
+    [JOURNAL_MEMBER_ALIVE] = "{Node} joined the cluster or became reachable again",
+    [JOURNAL_MEMBER_FAILED] = "{Node} was marked as failed, and its services were removed from DNS",
     [JOURNAL_MEMBER_LEFT] = "{Node} left the cluster",
-    [JOURNAL_NODE_PAUSED] = "{Node} woke up after standing still for {Span}",
-    [JOURNAL_AGENT_STOPPED] = "The agent on {Node} was told to stop",
-    [JOURNAL_LEADER_ELECTED] = "{Node} became the Raft leader[ after {Span} without one]",
-    [JOURNAL_LEADER_MISSED] =
-        "{Node} had no leader for {Span}, heard {Status} servers, and refused {Detail} requests",
+    [JOURNAL_NODE_PAUSED] = "{Node} resumed after a pause of {Span}",
+    [JOURNAL_AGENT_STOPPED] = "The agent on {Node} received a shutdown request",
+    [JOURNAL_LEADER_ELECTED] = "{Node} became the Raft leader[ after {Span} without a leader]",
+    [JOURNAL_LEADER_MISSED] = "{Node} had no leader for {Span}, could reach {Status} servers, and "
+                              "rejected {Detail} requests",
     [JOURNAL_SERVER_UNREACHABLE] = "{Server} lost its connection to {Node}",
-    [JOURNAL_SERVERS_CHANGED] = "The servers are now {Detail}",
+    [JOURNAL_SERVERS_CHANGED] = "The set of servers changed to {Detail}",
     [JOURNAL_STATE_RESTORED] =
-        "A snapshot was restored: all locks, sessions and services became as they were in it",
+        "A snapshot was restored, replacing all locks, sessions and services",
     [JOURNAL_SENDER_MUTED] =
-        "{Address}[ on {Agent}] took locks too fast: until it calmed down, only losses were noted",
+        "The client at {Address}[ (agent {Agent})] sent too many lock and session requests. The "
+        "journal omitted these requests until the rate dropped, but still recorded lost locks",
 };
 
 static const struct verdict causes[JOURNAL_CAUSES] = {
-    [JOURNAL_TTL_EXPIRED] = {NULL, "its session was not renewed in time",
-                             "Read the holder's log on {Node} from the last renewal on."},
-    [JOURNAL_DESTROYED] = {NULL, "a client destroyed its session", NULL},
-    [JOURNAL_CHECK_CRITICAL] = {NULL, "its session depends on a check that turned critical",
-                                "Mend what the check reports. If it should not cost the lock, take "
-                                "it out of the session's checks (Patroni: consul.checks)."},
-    [JOURNAL_CHECK_REMOVED] = {NULL, "its session depends on a check that was removed",
+    [JOURNAL_TTL_EXPIRED] =
+        {NULL, "the session was not renewed in time",
+         "Check the log of the session's client on {Node}, starting at the last renewal."},
+    [JOURNAL_DESTROYED] = {NULL, "a client destroyed the session", NULL},
+    [JOURNAL_CHECK_CRITICAL] =
+        {NULL, "the session depends on a health check that became critical",
+         "Fix the problem that the check reports. If this check should not release the lock, "
+         "remove it from the session's checks (consul.checks in Patroni)."},
+    [JOURNAL_CHECK_REMOVED] = {NULL, "the session depends on a health check that was deregistered",
                                "Find out who deregistered the check[ {Check}] or its service."},
-    [JOURNAL_NODE_FAILED] = {NULL, "its node was declared failed",
-                             "Look at {Node} and its network."},
-    [JOURNAL_NODE_REMOVED] = {NULL, "its node was removed from the catalog",
+    [JOURNAL_NODE_FAILED] = {NULL, "the session's node was marked as failed",
+                             "Check that {Node} is running and reachable."},
+    [JOURNAL_NODE_REMOVED] = {NULL, "the session's node was removed from the catalog",
                               "Find out who deregistered, renamed or replaced {Node}."},
-    [JOURNAL_DELETED] = {NULL, "somebody deleted the key",
-                         "Ask who was at work[ at {Address}]. `patronictl switchover` moves a "
-                         "primary safely, and ACLs keep others off the key."},
-    [JOURNAL_STEPPED_DOWN] = {NULL, "it stepped down by itself",
-                              "Patroni does so when it is stopped, or cannot run PostgreSQL. Its "
-                              "log on {Node} says which."},
-    [JOURNAL_SWITCHOVER] =
-        {NULL, "a switchover had been requested",
-         "Nothing, if that was planned. Patroni's log on {Node} shows the request."},
-    [JOURNAL_HELD] = {NULL, "another session held it", NULL},
-    [JOURNAL_LOCK_DELAY] = {NULL, "the lock-delay of the last holder was not over",
-                            "A shorter LockDelay of the sessions shortens this gap."},
-    [JOURNAL_HANDED_OVER] = {NULL, "{Detail} handed over", NULL},
+    [JOURNAL_DELETED] = {NULL, "a client deleted the key",
+                         "Find out who sent the request[ from {Address}]. Use `patronictl "
+                         "switchover` to move a primary safely, and use ACLs to protect the key."},
+    [JOURNAL_STEPPED_DOWN] = {NULL, "it stepped down voluntarily",
+                              "Check the Patroni log on {Node}. Patroni steps down when it is "
+                              "stopped or cannot run PostgreSQL."},
+    [JOURNAL_SWITCHOVER] = {NULL, "a switchover was requested",
+                            "No action is needed if the switchover was planned. The Patroni log on "
+                            "{Node} shows the request."},
+    [JOURNAL_HELD] = {NULL, "another session held the lock", NULL},
+    [JOURNAL_LOCK_DELAY] = {NULL, "the previous holder's lock-delay had not expired",
+                            "To shorten this wait, create the sessions with a shorter LockDelay."},
+    [JOURNAL_HANDED_OVER] = {NULL, "{Detail} transferred leadership", NULL},
     [JOURNAL_CONNECTION_LOST] =
-        {"raft-leader-gone", "the process of {Detail} had ended",
-         "Read the log of {Detail}, and start it again. An election takes no lock away."},
-    [JOURNAL_SILENCE] = {"raft-leader-gone", "{Detail} had fallen silent",
-                         "Look at {Detail} and its network. An election takes no lock away."},
+        {"raft-leader-gone", "the previous leader, {Detail}, exited or crashed",
+         "Check the log of {Detail} and restart it. A Raft election does not release any locks."},
+    [JOURNAL_SILENCE] = {"raft-leader-gone", "the previous leader, {Detail}, stopped responding",
+                         "Check that {Detail} is running and reachable. A Raft election does not "
+                         "release any locks."},
 };
 
 /* What only the entries around one tell. */
-static const struct verdict paused = {"machine-paused", "{Node} stood still",
-                                      "Look for what froze it: a migration or snapshot of the "
-                                      "virtual machine, swapping, a CPU limit."};
-static const struct verdict stopped = {
-    "agent-stopped", "the agent on {Node} was stopped, or was made to leave",
-    "Start the agent. Before the next stop, switch over or run `patronictl pause`."};
-static const struct verdict server_gone = {"server-gone",
-                                           "{Node}, the server that it talks to, was gone",
-                                           "Start {Node} again. Give the holder a client agent on "
-                                           "its own host: that goes on with another server."};
+static const struct verdict paused = {
+    "machine-paused", "the machine {Node} was paused",
+    "Find out what paused the machine. Common causes are a migration or snapshot of the virtual "
+    "machine, swapping, and CPU throttling."};
+static const struct verdict stopped = {"agent-stopped",
+                                       "the agent on {Node} was stopped or left the cluster",
+                                       "Start the agent. Next time, run `patronictl switchover` or "
+                                       "`patronictl pause` before you stop it."};
+static const struct verdict server_gone = {
+    "server-gone", "its client connects directly to the server {Node}, which became unavailable",
+    "Restart {Node}. To avoid this, connect the client to a client agent on its own host. A client "
+    "agent switches to another server automatically."};
 static const struct verdict unreachable = {
-    "host-unreachable", "{Node} answered no more: it was down or cut off, or its agent had died",
-    "Look at {Node} and its network. If it ran all the time, the network was at fault."};
+    "host-unreachable", "{Node} became unreachable (host down, network partition or agent crash)",
+    "Check {Node} and its network. If the host and its agent were running the whole time, the "
+    "cause was the network."};
 static const struct verdict silent = {
     "holder-stopped",
-    "it stopped renewing its session, while the agent on {Node} went on answering",
-    "The holder's own process died or hung. On {Node}, read its log, and the kernel's for a lack "
-    "of memory."};
-static const struct verdict flapping = {
-    "check-flapping", "the check {Check} is flapping",
-    "Raise the check's timeout or its failures_before_critical, and bind no session to it."};
+    "the client stopped renewing the session, although the agent on {Node} was still running",
+    "The client process (for example, Patroni) crashed or hung. Check its log on {Node}, and check "
+    "the kernel log for out-of-memory kills."};
+static const struct verdict flapping = {"check-flapping", "check {Check} is flapping",
+                                        "Increase the check's timeout or failures_before_critical, "
+                                        "and do not make sessions depend on this check."};
 static const struct verdict outage = {
-    "no-majority", "the servers had had no majority",
-    "Find out why several servers were away at once. No lock ends in such a time, but Patroni "
-    "demotes a primary after retry_timeout, unless failsafe_mode is on."};
+    "no-majority", "the servers had lost quorum",
+    "Find out why several servers were unavailable at the same time. Locks do not expire while "
+    "quorum is lost, but Patroni demotes the primary after retry_timeout unless failsafe_mode is "
+    "on."};
 
 /* --- sentences --- */
 
@@ -227,33 +236,33 @@ static void put_silence(struct buffer *out, const struct explain_case *found)
 
     if (entry->cause == JOURNAL_TTL_EXPIRED) {
         put_line(out, found, entry,
-                 entry->since_ms != 0 ? "The last renewal came {Span} earlier[, from {Address}][, "
-                                        "through the agent {Agent}][, to the server {Server}]."
-                                      : "No renewal had reached the leader[ {Server}] since its "
-                                        "election, or since the session began.");
-        put_line(out, found, entry, "A session ends after twice its TTL, which was {TTL}.");
-        put_line(out, found, &found->check,
-                 "The check {Check} turned critical[ {When}][: {Detail}]");
+                 entry->since_ms != 0 ? "The session was last renewed {Span} earlier[, from "
+                                        "{Address}][, through agent {Agent}][, on server {Server}]."
+                                      : "The Raft leader[ {Server}] had received no renewal since "
+                                        "it was elected or the session was created.");
+        put_line(out, found, entry,
+                 "The session's TTL was {TTL}. A session expires after twice its TTL.");
+        put_line(out, found, &found->check, "Check {Check} became critical[ {When}][: {Detail}]");
         put_line(out, found, &found->election,
-                 "[{Node} became the Raft leader {When}, after {Span} without one. All TTLs began "
-                 "anew then.]");
+                 "[{Node} became the Raft leader {When}, after {Span} without a leader. The "
+                 "election restarted all session TTLs.]");
     } else if (entry->cause == JOURNAL_NODE_FAILED) {
         put_line(out, found, entry,
-                 "The session was bound to serfHealth, so it ended without waiting for a TTL.");
+                 "The session depended on the serfHealth check, so it ended immediately, "
+                 "regardless of its TTL.");
     }
-    put_line(out, found, &found->stop,
-             "The agent on {Node} reported[ {When}] that it was told to stop.");
+    put_line(out, found, &found->stop, "The agent on {Node} reported a shutdown request[ {When}].");
     if (found->member.id == 0 && found->sees_node) {
-        put_line(out, found, entry, "The servers did not hold {Node} for failed.");
+        put_line(out, found, entry, "The servers did not mark {Node} as failed.");
     }
     put_line(out, found, &found->member,
              found->member.kind == JOURNAL_MEMBER_LEFT
                  ? "{Node} left the cluster[ {When}]."
-                 : "The leader {Server} declared {Node} failed[ {When}][: {Witnesses} got no "
-                   "answer from it].");
+                 : "The Raft leader {Server} marked {Node} as failed[ {When}][: {Witnesses} could "
+                   "not reach it].");
     put_line(out, found, &found->pause,
-             "{Node} woke up[ {When}], and reported that it had stood still for {Span}.");
-    put_line(out, found, &found->back, "{Node} was back[ {When}].");
+             "{Node} resumed[ {When}] and reported that it had been paused for {Span}.");
+    put_line(out, found, &found->back, "{Node} became reachable again[ {When}].");
 }
 
 static void put_evidence(struct buffer *out, const struct explain_case *found,
@@ -267,16 +276,16 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
         put_line(out, found, &found->missed, summaries[JOURNAL_LEADER_MISSED]);
     } else if (entry->text[JOURNAL_STATUS].size > 0 && entry->text[JOURNAL_CHECK].size > 0) {
         put_line(out, found, entry,
-                 "The check {Check} was reported as {Status}[ through {Agent}][: {Detail}]");
+                 "Check {Check} was reported as {Status}[ through agent {Agent}][: {Detail}]");
     } else if (entry->text[JOURNAL_ADDRESS].size > 0 && entry->kind != JOURNAL_LOCK_REFUSED &&
                (entry->cause != JOURNAL_NO_CAUSE || entry->kind == JOURNAL_STATE_RESTORED)) {
         put_line(out, found, entry,
-                 "The request came from {Address}[, through the agent {Agent}][, with the token "
+                 "The request came from {Address}[, through agent {Agent}][, with token "
                  "{Accessor}][ ({Token})].");
     }
     if (verdict == &flapping) {
         json_next(out);
-        buffer_printf(out, "\"It has changed %u times in ten minutes.\"", found->flaps);
+        buffer_printf(out, "\"The check changed status %u times in ten minutes.\"", found->flaps);
     }
 }
 

@@ -36,10 +36,10 @@ export function service(view) {
     const tags = [...new Set((instances ?? []).flatMap(one => one.Service.Tags ?? []))].filter(Boolean).sort();
     const answers = tag => {
       const named = (instances ?? []).filter(one => inDNS(one) && (!tag || one.Service.Tags?.some(own => own.toLowerCase() === tag.toLowerCase())));
-      return named.length ? [named.slice(0, 8).map(one => h('div', addressOf(one))), named.length > 8 && `and ${named.length - 8} more`] : state('critical', 'nobody');
+      return named.length ? [named.slice(0, 8).map(one => h('div', addressOf(one))), named.length > 8 && `and ${named.length - 8} more`] : state('critical', 'no healthy instances');
     };
     return [
-      card('DNS answers now', table(['Name', 'Answer'], ['', ...tags.slice(0, 20)].map(tag => [
+      card('Current DNS answers', table(['Name', 'Answer'], ['', ...tags.slice(0, 20)].map(tag => [
         h('code', [tag, view.name, 'service', settings.Domain].filter(Boolean).join('.')), answers(tag)]))),
       card('Instances', view.found(instances?.sort((a, b) => inDNS(a) - inDNS(b)), one => `${one.Node.Node} ${addressOf(one)} ${one.Service.Tags}`,
         shown => table(['Node', 'Address', 'Tags', 'In DNS', 'Checks'], shown.map(one => [
@@ -65,7 +65,7 @@ export function node(view) {
   view.live([`catalog/node/${name}`, `health/node/${name}`, `operator/explain/node/${name}`], (found, checks, answer) => [
     found?.Node ? card(`Services at ${found.Node.Address}`, table(['Service', 'Port', 'Tags'],
       Object.values(found.Services ?? {}).map(one => [link('services', one.Service), one.Port, one.Tags?.join(', ')])))
-      : card(null, 'The catalog shows no such node now.'),
+      : card(null, 'This node is not in the catalog.'),
     card('Checks', checkTable(checks ?? [])),
     story(view, answer),
   ]);

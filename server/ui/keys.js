@@ -39,8 +39,8 @@ export function key(view) {
   /** Each write names the index that the editor began with, so it overwrites nobody else's. */
   async function write(done, request) {
     outcome.textContent = await request.then(answer => answer.data, error => error.status === 409 ? false : error).then(result => {
-      if (result instanceof Error) return `That failed: ${result.message}`;
-      if (result === false) return 'Nothing was written: the key has changed meanwhile. “Discard changes” shows how.';
+      if (result instanceof Error) return `The request failed: ${result.message}`;
+      if (result === false) return 'Nothing was written because another client has modified the key. Click “Discard changes” to load the current value.';
       loaded = editor.value;
       if (latest.ModifyIndex !== base.ModifyIndex) load(latest);
       return done;
@@ -48,8 +48,8 @@ export function key(view) {
   }
 
   function save() {
-    if (editor.readOnly) outcome.textContent = 'This value is no plain text. Change it with proconsul kv put.';
-    else if (!latest.Session || confirm('A session holds this key. Change it all the same?')) {
+    if (editor.readOnly) outcome.textContent = 'This value is not plain text and cannot be edited here. Use proconsul kv put instead.';
+    else if (!latest.Session || confirm('A session holds this key. Save anyway?')) {
       write('Saved.', ask(`kv/${path}?cas=${base.ModifyIndex}&flags=${base.Flags}`, { method: 'PUT', body: editor.value }));
     }
   }
@@ -68,17 +68,17 @@ export function key(view) {
     buttons.hidden = !writable;
     if (editor.value === loaded && (changed || base?.ModifyIndex !== latest.ModifyIndex)) load(latest);
     return entries && card(null,
-      h('p', latest.Key ? `Changed at index ${latest.ModifyIndex}. Flags ${latest.Flags}. ` : 'There is no such key. ', link('locks', view.name, 'Its history as a lock')),
+      h('p', latest.Key ? `Modified at index ${latest.ModifyIndex}. Flags ${latest.Flags}. ` : 'This key does not exist. ', link('locks', view.name, 'Lock history')),
       latest.Session && h('p', 'Held by ', holderLink(latest.Session, all)),
-      textOf(latest) === null && h('p', 'The value is no text. It is shown in base64.'),
-      !writable && h('p', 'Read-only: this token may not write the key.'));
+      textOf(latest) === null && h('p', 'The value is binary and is shown in base64.'),
+      !writable && h('p', 'Read-only: this token does not have permission to write the key.'));
   });
   view.root.append(card(null, editor, buttons, outcome));
 }
 
 function sessionTable(shown, held) {
   const locks = groupBy(held ?? [], entry => entry.Session);
-  return table(['Session', 'Node', 'TTL', 'Checks', 'Behavior', 'Holds'], shown.map(one => [
+  return table(['Session', 'Node', 'TTL', 'Checks', 'Behavior', 'Locks held'], shown.map(one => [
     link('sessions', one.ID, holderOf(one)), link('nodes', one.Node), one.TTL || 'none',
     [...one.NodeChecks ?? [], ...one.Checks ?? [], ...(one.ServiceChecks ?? []).map(check => check.ID)].join(', ') || 'none',
     one.Behavior, locks.get(one.ID)?.slice(0, 20).map(entry => h('div', link('locks', entry.Key)))]));
@@ -93,8 +93,8 @@ export function sessions(view) {
 export function session(view) {
   view.live([...HELD, `operator/journal?session=${encodeURIComponent(view.name)}`], (held, all, entries) => {
     const found = (all ?? []).filter(one => one.ID === view.name);
-    return [card(null, found.length ? sessionTable(found, held) : 'There is no such session now.'),
-      card('History', table(['When', 'What', 'Cause', 'Where'], (entries ?? []).slice(-200).reverse().map(entry => [
+    return [card(null, found.length ? sessionTable(found, held) : 'This session does not exist or has ended.'),
+      card('History', table(['Time', 'Event', 'Cause', 'Key or node'], (entries ?? []).slice(-200).reverse().map(entry => [
         clock(entry.Time), entry.Kind, entry.Cause, entry.Key ? link('locks', entry.Key) : link('nodes', entry.Node)])))];
   });
 }

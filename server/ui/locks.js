@@ -15,7 +15,7 @@ function rangeChoice(view, range) {
   const onchange = event => {
     location.hash = href('locks', view.name, { ...Object.fromEntries(view.query), since: event.target.value });
   };
-  return h('select', { 'aria-label': 'Time shown', onchange }, Object.entries(RANGES).map(([value, hours]) =>
+  return h('select', { 'aria-label': 'Time range', onchange }, Object.entries(RANGES).map(([value, hours]) =>
     h('option', { value, selected: value === range }, 'Last ' + (hours > 24 ? `${hours / 24} days` : value))));
 }
 
@@ -36,7 +36,7 @@ function band(key, spans, marks, start, range) {
       const right = span.Current ? 100 : percent(span.To ?? span.From);
       const left = span.From ? percent(span.From) : at ? right : 0;
       const style = { left: left + '%', width: right - left + '%', background: COLOURS[holders.indexOf(span.Holder) % COLOURS.length] ?? '' };
-      return h(span.Holder ? 'span' : 'span.gap', { style, title: span.Holder ?? 'nobody' }, span.Holder);
+      return h(span.Holder ? 'span' : 'span.gap', { style, title: span.Holder ?? 'no holder' }, span.Holder);
     }).slice(-BAND_PARTS), marks.slice(-BAND_PARTS).map(mark => h(mark.Kind === 'lock-lost' ? 'a.lost' : 'a', {
       href: href('locks', key, { at: mark.ID, since: range }), style: { left: percent(mark.Time) + '%' }, title: mark.Summary, 'aria-label': mark.Summary,
     }, mark.Kind === 'lock-lost' ? '▼' : mark.Key ? '▽' : '◇'))),
@@ -66,7 +66,7 @@ function members(key, held = []) {
 
 const heldBy = span => h('p', span?.Current && span.Holder
   ? [state('passing', 'Held'), ' by ', link('sessions', span.Session, span.Holder), span.Node && [' on ', link('nodes', span.Node)]]
-  : state('warning', 'Nobody holds it'));
+  : state('warning', 'Not held'));
 
 /** The spans between the entries of one key, up to its present holder. */
 function spansOf(entries, session) {
@@ -117,8 +117,8 @@ export function story(view, answer) {
       event.Advice && h('p', h('em', 'To do: '), event.Advice)));
   const events = answer?.Events ?? [];
   const chosen = events.find(event => String(event.Entry.ID) === view.query.get('at'));
-  return [chosen && card('Why', draw(chosen)),
-    card('History', events.length ? events.map(draw).reverse() : table([], []), answer?.Truncated && h('p', 'Earlier events are in /v1/operator/journal.'))];
+  return [chosen && card('Selected event', draw(chosen)),
+    card('History', events.length ? events.map(draw).reverse() : table([], []), answer?.Truncated && h('p', 'See /v1/operator/journal for earlier events.'))];
 }
 
 export function lock(view) {
@@ -134,7 +134,7 @@ export function lock(view) {
       story(view, answer),
       card('Holders', table(['From', 'To', 'Seconds', 'Holder'], Spans.map(span => [
         span.From ? clock(span.From) : '?', span.Current ? 'now' : span.To ? clock(span.To) : '?', seconds(span)?.toFixed(2) ?? '?',
-        span.Holder ?? state('critical', 'nobody')]).reverse())),
+        span.Holder ?? state('critical', 'no holder')]).reverse())),
     ];
   });
   view.tick();

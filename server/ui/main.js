@@ -15,17 +15,17 @@ function* problems(servers, failing) {
   const heard = servers.filter(server => server.Heard);
   const newest = Math.max(...heard.map(server => server.AppliedIndex));
   if (servers.length && !servers.some(server => server.Leader)) {
-    yield ['critical', 'The servers have no leader.', 'Nothing can be written, and Patroni demotes its primaries. Bring more than half of the servers back.'];
+    yield ['critical', 'The cluster has no leader.', 'All writes fail, and Patroni will demote its primaries. Make sure that more than half of the servers are running and can reach each other.'];
   }
   for (const { Name, ...server } of servers) {
-    if (!server.Heard) yield ['critical', `${Name} does not answer.`, 'Start it, or mend its network. If it is gone for good: proconsul force-leave.'];
-    else if (server.DiskStalled) yield ['critical', `The disk of ${Name} hangs.`, 'Read the log of its kernel.'];
-    else if (server.ShortOfSpace) yield ['critical', `${Name} is short of space.`, 'Free its disk, delete keys, or raise limits.state_max_size.'];
-    else if (server.SyncMicroseconds > SLOW_SYNC_US) yield ['warning', `The disk of ${Name} is slow.`, 'Give its data_dir a disk of its own.'];
-    else if (server.Version && server.AppliedIndex + BEHIND_ENTRIES < newest) yield ['warning', `${Name} is catching up.`, 'Stop no other server meanwhile.'];
+    if (!server.Heard) yield ['critical', `${Name} is not responding.`, 'Start the server or fix its network. If it is permanently lost, remove it with proconsul force-leave.'];
+    else if (server.DiskStalled) yield ['critical', `Disk writes on ${Name} are stalled.`, 'Check the kernel log on that server.'];
+    else if (server.ShortOfSpace) yield ['critical', `${Name} is running out of space.`, 'Free disk space, delete keys, or increase limits.state_max_size.'];
+    else if (server.SyncMicroseconds > SLOW_SYNC_US) yield ['warning', `Disk writes on ${Name} are slow.`, 'Move its data_dir to a dedicated disk.'];
+    else if (server.Version && server.AppliedIndex + BEHIND_ENTRIES < newest) yield ['warning', `${Name} is catching up.`, 'Do not stop another server until it has caught up.'];
   }
   if (new Set(heard.map(server => server.Version)).size > 1) yield ['warning', 'The servers run different versions.', 'Finish the upgrade.'];
-  if (failing.length) yield ['warning', `${count(failing.length, 'critical check')}.`, 'DNS leaves out an instance that has one. The output stands below.'];
+  if (failing.length) yield ['warning', `${count(failing.length, 'critical check')}.`, 'Instances with a critical check are excluded from DNS. See the check output below.'];
 }
 
 function overview(view) {
@@ -35,17 +35,17 @@ function overview(view) {
     const spare = voters.filter(server => server.Heard).length - Math.floor(voters.length / 2) - 1;
     return [
       card(null, wrong.map(([status, what, advice]) => h('p', h('strong.' + status, what), ' ', advice)),
-        !voters.length ? h('p', servers ? 'No cluster has formed yet. Start as many servers as bootstrap_expect says.' : 'This token may not see the servers.')
-          : !wrong.length && h('p', h('strong.passing', 'All is well.')),
-        spare >= 0 && h('p', `The cluster can lose ${spare ? count(spare, 'server') : 'no server'} and go on.`)),
-      card('Servers', table(['Server', 'Role', 'Address', 'Version', 'Applied', 'Sync', 'State', 'Disk free'],
+        !voters.length ? h('p', servers ? 'No cluster has formed yet. Start the number of servers set in bootstrap_expect.' : 'This token does not have permission to view the servers.')
+          : !wrong.length && h('p', h('strong.passing', 'The cluster is healthy.')),
+        spare >= 0 && h('p', spare ? `The cluster can lose ${count(spare, 'server')} and keep quorum.` : 'The cluster will lose quorum if a voting server fails.')),
+      card('Servers', table(['Server', 'Role', 'Address', 'Version', 'Applied index', 'Sync time', 'Data size', 'Disk free'],
         (servers ?? []).sort((a, b) => a.Name.localeCompare(b.Name)).map(server => [
           link('nodes', server.Name),
-          server.Heard ? state('passing', server.Leader ? 'leader' : server.Voter ? 'follower' : 'no vote yet') : state('critical', 'silent'),
+          server.Heard ? state('passing', server.Leader ? 'leader' : server.Voter ? 'follower' : 'non-voter') : state('critical', 'unreachable'),
           server.Address,
           ...server.Heard && server.Version ? [server.Version, server.AppliedIndex, `${(server.SyncMicroseconds / 1000).toFixed(2)} ms`,
             size(server.StateBytes), size(server.DiskFreeBytes)] : []]))),
-      card('Locks lost in the last 24 hours', table(['When', 'Lock', 'By'], (lost ?? []).filter(entry => !entry.Key.includes('/members/')).slice(-10).reverse().map(entry => [
+      card('Locks lost in the last 24 hours', table(['Time', 'Lock', 'Lost by'], (lost ?? []).filter(entry => !entry.Key.includes('/members/')).slice(-10).reverse().map(entry => [
         clock(entry.Time), h('a', { href: href('locks', entry.Key, { at: entry.ID }) }, entry.Key), entry.SessionName ?? entry.Node]))),
       failing?.length > 0 && card('Critical checks', view.found(failing, check => check.Node, checkTable)),
     ];
@@ -54,14 +54,14 @@ function overview(view) {
 
 // For each tab: the view of all, and the view of one.
 const TABS = new Map(Object.entries({
-  now: [overview, overview], locks: [locks, lock], services: [services, service], nodes: [nodes, node], keys: [keys, key], sessions: [sessions, session],
+  overview: [overview, overview], locks: [locks, lock], services: [services, service], nodes: [nodes, node], keys: [keys, key], sessions: [sessions, session],
 }));
 const main = document.querySelector('main');
 let view;
 
 function route(event) {
   const [, asked, path = '', query] = location.hash.match(/^#\/(\w+)\/?([^?]*)\??(.*)/) ?? [];
-  const tab = TABS.has(asked) ? asked : 'now';
+  const tab = TABS.has(asked) ? asked : 'overview';
   const name = new URLSearchParams('name=' + path.replace(/[+&]/g, encodeURIComponent)).get('name'); // Never throws.
   const title = name || tab[0].toUpperCase() + tab.slice(1);
   for (const a of document.querySelectorAll('nav a')) a.ariaCurrent = a.hash === '#/' + tab ? 'page' : null;
@@ -72,7 +72,7 @@ function route(event) {
   view?.close();
   view = new View(main, name, new URLSearchParams(query));
   // A browser resolves dots in a path, so a link could make it send the token to another endpoint.
-  if (/(^|\/)\.\.?(\/|$)/.test(name)) main.append(card(null, 'A browser cannot ask for this name. Use the command line.'));
+  if (/(^|\/)\.\.?(\/|$)/.test(name)) main.append(card(null, 'A browser cannot request a name with a “.” or “..” path segment. Use the command line instead.'));
   else TABS.get(tab)[name ? 1 : 0](view);
 }
 

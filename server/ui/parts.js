@@ -53,7 +53,7 @@ export const count = (number, noun) => `${number.toLocaleString('en')} ${noun}${
 export const holderOf = session => session.Name || session.ID;
 
 export function table(heads, rows) {
-  if (!rows.length) return h('p', h('small', settings.ACLs ? 'None that this token may see.' : 'None.'));
+  if (!rows.length) return h('p', h('small', settings.ACLs ? 'None visible to this token.' : 'None.'));
   return h(heads.length > 3 ? 'table.wide' : 'table',
     h('thead', h('tr', heads.map(head => h('th', { scope: 'col' }, head)))),
     h('tbody', rows.map(row => h('tr', row.map((cell, at) => h('td', { 'data-head': heads[at] }, h('div', cell)))))));
@@ -141,16 +141,16 @@ export class View {
         // Stale, because the page is needed most when there is no leader.
         const answer = await ask(`${path}${path.includes('?') ? '&' : '?'}stale&wait=30s&index=${index}`, { signal });
         index = answer.leaderless ? 0 : answer.index ?? 0;
-        this.#report(source, answer.leaderless && 'The servers have no leader. This is the last state that one of them knows.');
+        this.#report(source, answer.leaderless && 'The cluster has no leader. This page shows the last state known to one server.');
         take(answer.data);
       } catch (error) {
         index = 0;
         if (error.name === 'AbortError') continue;
         if (error.status === 403) {
-          this.#report(source, `${error.message} for /v1/${path.split('?')[0]}. Enter a token that may read it.`);
+          this.#report(source, `${error.message} for /v1/${path.split('?')[0]}. Enter a token with read permission.`);
           return take(null);
         }
-        this.#report(source, `Not up to date, trying again: ${error.message}`);
+        this.#report(source, `This page may be out of date. Retrying after an error: ${error.message}`);
       }
     }
   }

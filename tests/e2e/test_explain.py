@@ -93,14 +93,14 @@ def explained(site, cause, *subject):
 def test_a_lock_deleted_by_hand_and_a_flapping_check(site):
     database = site.databases[3]
     assert database.server.cli("kv", "delete", database.key).returncode == 0
-    assert "came from 10.213.77.254, through the agent db-14" in explained(site, "deleted", database.key)
+    assert "came from 10.213.77.254, through agent db-14" in explained(site, "deleted", database.key)
     for verb in ("warn", "pass", "fail", "pass", "fail", "pass"):
         if verb == "fail":
             wait_for("the lock", database.leads, 120)
         assert database.server.request("PUT", "/v1/agent/check/%s/disk?note=97%%25+full" % verb)[0] == 200
         status = {"warn": "warning", "pass": "passing", "fail": "critical"}[verb]
         wait_for(status, lambda: "disk" in [one["CheckID"] for one in database.server.get_json("/v1/health/state/" + status)], 60)
-    assert "critical through db-14: 97% full It has changed 6 times" in explained(site, "check-flapping", database.key)
+    assert "critical through agent db-14: 97% full The check changed status 6 times" in explained(site, "check-flapping", database.key)
     wait_for("the lock", database.leads, 120)
 
 
@@ -113,35 +113,35 @@ def test_a_switchover_and_a_killed_primary_as_the_page_shows_them(site):
         page.click(first.key)
         page.sees("replica", "aside")
         wait_for("a switchover", lambda: second.leads() or subprocess.run(switchover, capture_output=True, check=False) is None, 180)
-        assert "pg1 gave up" in explained(site, "switchover", first.key)
+        assert "pg1 released" in explained(site, "switchover", first.key)
         page.sees("Held by pg-ha-cluster-pg2 on db-12")
         wait_for("a replica", lambda: first.server.get_json("/v1/health/service/%s?passing&tag=replica&filter=Node.Node==`db-11`" % PAIR), 180)
         second.kill()
         words = explained(site, "holder-stopped", first.key)
-        assert "from 10.213.77.12, through the agent db-12, to the server server-" in words and "refused" in words
+        assert "from 10.213.77.12, through agent db-12, on server server-" in words and "refused" in words
         page.sees("Held by pg-ha-cluster-pg1 on db-11")
         page.click("Services")
         page.click(PAIR)
         page.sees("master.pg-ha-cluster.service.consul\n\t\n10.213.77.11", "tr")
         page.picture("service")
-        page.click("Now")
+        page.click("Overview")
         page.sees(first.key)
         page.picture("now")
         page.click("Locks")
         page.sees("pg-ha-cluster-pg2", ".band span")
         page.picture("locks")
         page.click(selector=".band a.lost")
-        page.sees("went on answering", "article[aria-current]")
+        page.sees("was still running", "article[aria-current]")
         page.picture("failover")
         page.screen(390, 844, "dark")
         page.refresh()  # The address alone leads there.
-        page.sees("The last renewal came", "article[aria-current]")
+        page.sees("The session was last renewed", "article[aria-current]")
         page.picture("phone")
         assert not page.faults()
     spans = first.server.get_json("/v1/operator/explain/key/" + first.key)["Spans"]
     assert [span.get("Node") for span in spans] == ["db-11", None, "db-12", None, "db-11"]
     assert all(one["To"] == other["From"] for one, other in zip(spans, spans[1:])) and spans[2]["Seconds"] >= 20
-    assert "turned critical" in first.server.cli("explain", "service", PAIR).stdout
+    assert "changed to critical" in first.server.cli("explain", "service", PAIR).stdout
     if os.environ.get("RECORD"):
         pathlib.Path(ROOT, "build", "explain.txt").write_text(first.server.cli("explain", first.key).stdout)
 
@@ -149,17 +149,17 @@ def test_a_switchover_and_a_killed_primary_as_the_page_shows_them(site):
 def test_a_host_cut_off_an_agent_stopped_a_machine_paused_and_a_server_gone(site):
     cut, stopped, paused, served = site.databases[2:]
     stopped.server.stop()
-    assert "that it was told to stop" in explained(site, "agent-stopped", stopped.key)
+    assert "reported a shutdown request" in explained(site, "agent-stopped", stopped.key)
     site.cut(cut.server)
     paused.signal(signal.SIGSTOP)
     served.server.kill()
-    assert "got no answer from it" in explained(site, "server-gone", served.key)
+    assert "could not reach it" in explained(site, "server-gone", served.key)
     served.server.start()
     words = explained(site, "host-unreachable", cut.key)
-    assert "The last renewal came" in words or "No renewal had reached the leader" in words  # server-5 may have led.
+    assert "The session was last renewed" in words or "had received no renewal" in words  # server-5 may have led.
     explained(site, "host-unreachable", paused.key)  # Nobody can know better, until it says so itself.
     paused.signal(signal.SIGCONT)
-    assert "reported that it had stood still" in explained(site, "machine-paused", paused.key)
+    assert "reported that it had been paused" in explained(site, "machine-paused", paused.key)
     explained(site, "machine-paused", "node", "db-15")
     for database in site.databases[2:]:
         database.kill()
@@ -170,7 +170,7 @@ def test_the_raft_leader_gone_and_no_majority(site):
     held = primary.server.get_json("/v1/operator/explain/key/" + primary.key)["Spans"][-1]
     leader = site.wait_leader()
     leader.kill()
-    wait_for("its name", lambda: leader.name + " had" in explained(site, "raft-leader-gone", primary.key), 60)
+    wait_for("its name", lambda: "the previous leader, %s," % leader.name in explained(site, "raft-leader-gone", primary.key), 60)
     away = [leader] + site.live()[:2]
     for server in away:
         server.kill()
@@ -178,5 +178,5 @@ def test_the_raft_leader_gone_and_no_majority(site):
     assert "NO LEADER" in site.live()[0].cli("explain", primary.key).stderr
     for server in away:
         server.start()
-    assert "heard 2 of 5 servers" in explained(site, "no-majority", primary.key)
+    assert "could reach 2 of 5 servers" in explained(site, "no-majority", primary.key)
     assert site.wait_leader().get_json("/v1/operator/explain/key/" + primary.key)["Spans"][-1]["From"] == held["From"]

@@ -1,3 +1,5 @@
+/* Entry point of the program. It prepares the process and runs the requested command. */
+
 #include <fcntl.h>
 #include <string.h>
 #include <unistd.h>
@@ -5,14 +7,15 @@
 #include "kv/util/slice.h"
 #include "server/cli/cli.h"
 
-/* A parent may have closed some of them. Then the next file that is opened would be it, and what is
- * printed or logged would go into the log's segments, a snapshot or a socket. */
+/* Opens /dev/null in place of any standard stream that the parent process closed. Otherwise the
+ * next file opened would get that descriptor, and program output could end up in a Raft log
+ * segment, a snapshot or a socket. */
 static void main_open_standard_streams(void)
 {
     int fd;
 
     do {
-        fd = open("/dev/null", O_RDWR); /* A system without it has worse troubles. */
+        fd = open("/dev/null", O_RDWR); /* If this fails, the streams stay as they are. */
     } while (fd >= 0 && fd <= STDERR_FILENO);
     if (fd > STDERR_FILENO) {
         (void)close(fd);
@@ -33,7 +36,8 @@ static bool main_names_secret(const char *argument)
     return false;
 }
 
-/* Every user of the host can read a process's arguments. The program goes on with copies. */
+/* Overwrites the values of secret options in the original arguments, which every user of the
+ * machine can read through /proc. `argv` is updated to point to private copies. */
 static void main_hide_secrets(int argc, char **argv)
 {
     for (int i = 1; i < argc; i++) {

@@ -1,3 +1,5 @@
+/* Parses the command line, prints help, and dispatches to the selected command. */
+
 #include "server/cli/cli.h"
 
 #include <assert.h>
@@ -14,11 +16,12 @@
 #include "server/cli/cli_client.h"
 
 enum {
-    CLI_HELP_COLUMN = 28, /* where the explanation of an option begins */
+    CLI_HELP_COLUMN = 28, /* column at which an option's description starts */
     CLI_HELP_WIDTH = 96,
 };
 
-static const char cli_name[] = "consul"; /* in all that is printed: scripts know it so */
+/* The help uses this program name because existing scripts expect Consul's output. */
+static const char cli_name[] = "consul";
 
 int cli_fail(const char *format, ...)
 {
@@ -33,7 +36,7 @@ int cli_fail(const char *format, ...)
 
 void cli_progress(uint64_t count, const char *what)
 {
-    static uint64_t shown_ms; /* 0: the line is empty */
+    static uint64_t shown_ms; /* time of the last update; 0 if no progress line is shown */
 
     if (what == NULL && shown_ms != 0) {
         shown_ms = 0;
@@ -67,7 +70,8 @@ const char *cli_kind_value(enum cli_kind kind)
     return "";
 }
 
-/* An option by its name, of the command's own or of those that name a server. */
+/* Looks up an option by name among the command's own options and, unless the command is local,
+ * cli_client_options. Returns NULL if there is no such option. */
 static const struct cli_option *option_find(const struct cli_command *command, const char *name,
                                             size_t size)
 {
@@ -98,7 +102,8 @@ bool cli_is_bool(const char *text)
     return false;
 }
 
-/* A whole number as Go's flags take it: also 0x10. */
+/* Parses an integer like Go's flag package, including forms such as 0x10. If `negative` is true, a
+ * minus sign is accepted, and `*out` receives the absolute value. */
 static bool number_parse(const char *text, bool negative, uint64_t *out)
 {
     const char *digits = text + (negative && text[0] == '-' ? 1 : 0);
@@ -231,7 +236,7 @@ uint64_t cli_option_uint(const struct cli_call *call, const char *name, uint64_t
     uint64_t number = otherwise;
 
     if (value != NULL) {
-        (void)number_parse(value, false, &number); /* It was checked. */
+        (void)number_parse(value, false, &number); /* cli_parse() has validated the value. */
     }
     return number;
 }
@@ -243,7 +248,8 @@ int64_t cli_option_duration(const struct cli_call *call, const char *name, int64
     int64_t ns = otherwise;
 
     if (value != NULL) {
-        (void)duration_parse(slice_from_text(value), &ns, &ignored); /* It was checked. */
+        /* cli_parse() has validated the value. */
+        (void)duration_parse(slice_from_text(value), &ns, &ignored);
     }
     return ns;
 }
@@ -262,7 +268,8 @@ const char *cli_option_next(const struct cli_call *call, const char *name, size_
 
 /* --- help --- */
 
-/* Prints the text from `column` on, with line breaks between words. */
+/* Prints word-wrapped text. The cursor must be at `column`, and continuation lines are indented to
+ * it. */
 static void help_wrap(FILE *out, const char *text, int column)
 {
     int at = column;
@@ -320,7 +327,7 @@ static void help_examples(FILE *out, const char *examples)
     }
 }
 
-/* What -h says of a command; its first line is Consul's. */
+/* Prints the -h output for a command. The first line matches Consul's. */
 static void help_print(FILE *out, const char *name, const struct cli_command *command)
 {
     (void)fprintf(out, "Usage: %s %s%s%s\n\n  ", cli_name, name,
@@ -369,7 +376,7 @@ int cli_misuse(const struct cli_call *call, const char *format, ...)
     return 1;
 }
 
-/* --- which command --- */
+/* --- dispatch --- */
 
 static bool is_one_of(const char *text, const char *const *words)
 {
@@ -385,7 +392,8 @@ static bool asks_for_help(const struct cli_command *command, int argc, char **ar
 {
     static const char *const help[] = {"-h", "-help", "--help", "--h", NULL};
 
-    /* Behind the first argument that is no option may stand a child's own -h. */
+    /* If the command accepts arbitrary arguments, stop at the first positional one. A later -h may
+     * belong to a child command. */
     for (int i = 0; i < argc && strcmp(argv[i], "--") != 0; i++) {
         if (is_one_of(argv[i], help)) {
             return true;
@@ -447,7 +455,7 @@ int cli_run(int argc, char **argv)
                   ? NULL
                   : command_find(cli_commands, is_one_of(argv[1], version) ? "version" : argv[1]);
     if (command == NULL) {
-        /* "help" and what we don't know: the list, as in Consul. */
+        /* Like Consul, print the list of commands for "help" and for any unknown command. */
         help_print_all(stderr);
         return CLI_STATUS_HELP;
     }

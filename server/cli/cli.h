@@ -1,8 +1,8 @@
 #ifndef SERVER_CLI_CLI_H
 #define SERVER_CLI_CLI_H
 
-/* The command line: Consul's commands as a tree of tables. From a command's line follow how its
- * options are read, what -h prints, the manual page and the completion of shells. */
+/* The command-line interface. Commands are described by a tree of tables, which drives option
+ * parsing, the -h output, the manual page and shell completion. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -12,55 +12,58 @@
 #include "kv/util/errmsg.h"
 
 enum {
-    CLI_GIVEN_MAX = 128,    /* options given in one call */
-    CLI_STATUS_HELP = 127,  /* Consul's, when no command was named */
-    CLI_ARGUMENTS_ANY = -1, /* further ones are ignored, as Consul does in some commands */
+    CLI_GIVEN_MAX = 128,    /* options in one invocation of a command */
+    CLI_STATUS_HELP = 127,  /* exit status for a missing or unknown command, as in Consul */
+    CLI_ARGUMENTS_ANY = -1, /* value of `arguments_max` that accepts any number of arguments */
 };
 
-/* What an option's value must look like; all is read as Go's flags read it. */
+/* The type of an option's value. Values are parsed as by Go's flag package. */
 enum cli_kind {
-    CLI_SWITCH = 0, /* -name alone is -name=true */
+    CLI_SWITCH = 0, /* boolean; -name alone means -name=true */
     CLI_TEXT,
     CLI_UINT,
     CLI_INT,
-    CLI_DURATION, /* "10s" */
+    CLI_DURATION, /* for example, "10s" */
     CLI_PAIR,     /* "key=value" */
     CLI_OUTPUT,   /* "pretty" or "json" */
 };
 
-/* A list of options ends with a line of zeros. */
+/* Describes one option. An array of options ends with a zeroed element. */
 struct cli_option {
     const char *name;
     enum cli_kind kind;
-    const char *value; /* what help calls the value, "regexp"; NULL: by its kind */
+    /* placeholder in the help, such as "regexp"; NULL to derive it from `kind` */
+    const char *value;
     const char *about;
 };
 
-/* The option of commands that print a table or a record: see cli_wants_json. */
+/* The -format option of commands that print a table or a record. See cli_wants_json(). */
 #define CLI_FORMAT                                                                                 \
     {                                                                                              \
         "format", CLI_OUTPUT, NULL, "Output format. Default: pretty."                              \
     }
 
-/* What help calls a value of this kind; empty for a switch. */
+/* Returns the placeholder that the help shows for a value of this kind, as a static string. The
+ * string is empty for CLI_SWITCH. */
 const char *cli_kind_value(enum cli_kind kind);
 
 struct cli_call;
 
-/* A list of commands ends with a line of zeros. */
+/* Describes one command. An array of commands ends with a zeroed element. */
 struct cli_command {
     const char *name;
-    const char *synopsis;             /* a line for the list of commands */
-    const char *arguments;            /* "[options] KEY": behind the name */
-    const char *about;                /* more than the synopsis; NULL: nothing */
-    const char *examples;             /* whole lines without "consul"; NULL: none */
-    const struct cli_option *options; /* NULL: none of its own */
-    bool local;                       /* asks no server: takes no options that name one */
-    int arguments_max;                /* more are refused, or CLI_ARGUMENTS_ANY */
-    /* Returns the exit status. NULL: one of `commands` is to follow. */
+    const char *synopsis;  /* one-line summary for the list of commands */
+    const char *arguments; /* usage text after the command name, such as "[options] KEY" */
+    const char *about;     /* longer description, or NULL */
+    const char *examples;  /* example command lines without the program name, or NULL */
+    const struct cli_option *options; /* the command's own options, or NULL */
+    bool local;        /* The command contacts no agent and does not accept cli_client_options. */
+    int arguments_max; /* maximum number of positional arguments, or CLI_ARGUMENTS_ANY */
+    /* Runs the command and returns the exit status. NULL for a group, whose subcommands are in
+     * `commands`. */
     int (*run)(const struct cli_call *call);
     const struct cli_command *commands;
-    bool raw; /* reads its options itself: call->argv has all arguments */
+    bool raw; /* The command parses its own options and receives all arguments in call->argv. */
 };
 
 struct cli_given {
@@ -68,107 +71,204 @@ struct cli_given {
     const char *value;
 };
 
-/* A command as it was called. Texts are those of the process's arguments. */
+/* One invocation of a command. The strings are borrowed from the process's arguments. */
 struct cli_call {
     const struct cli_command *command;
-    char name[64]; /* "kv get" */
-    int argc;      /* arguments behind the options */
+    char name[64]; /* full command name, such as "kv get" */
+    int argc;      /* number of positional arguments after the options */
     char **argv;
-    bool own_agent; /* asks its parent on this host: whatever name its certificate has */
+    /* The target is the agent that started this process. Its certificate is not verified, and
+     * CONSUL_HTTP_SSL is ignored. */
+    bool own_agent;
     size_t given_count;
     struct cli_given given[CLI_GIVEN_MAX];
 };
 
-/* Runs what `argv` (with the program's name) asks for; returns the exit status. */
+/* Runs the command that `argv` specifies and returns the exit status. `argv[0]` is the program
+ * name. Errors are printed to stderr. */
 int cli_run(int argc, char **argv);
 
-/* The value of an option as given last; NULL: it was not given. */
+/* Returns the last value given for the option, or NULL if it was not given. The value is borrowed
+ * from the arguments. */
 const char *cli_option(const struct cli_call *call, const char *name);
-/* The same, but NULL also when it is empty. */
+/* Like cli_option(), but also returns NULL if the value is empty. */
 const char *cli_option_text(const struct cli_call *call, const char *name);
-bool cli_option_on(const struct cli_call *call, const char *name); /* of a CLI_SWITCH */
+/* Returns true if the boolean option was given with a true value. */
+bool cli_option_on(const struct cli_call *call, const char *name);
+/* Returns true if -format=json was given. */
 bool cli_wants_json(const struct cli_call *call);
-/* Of a CLI_UINT, or a CLI_DURATION in nanoseconds; `otherwise`: it was not given. */
+/* Returns the value of a CLI_UINT option, or `otherwise` if it was not given. Cannot fail, because
+ * cli_parse() has validated the value. */
 uint64_t cli_option_uint(const struct cli_call *call, const char *name, uint64_t otherwise);
+/* Returns the value of a CLI_DURATION option in nanoseconds, or `otherwise` if it was not given.
+ * Cannot fail, because cli_parse() has validated the value. */
 int64_t cli_option_duration(const struct cli_call *call, const char *name, int64_t otherwise);
-/* For an option that may be given several times: the next value, NULL at the end. `*position`
- * starts at 0. */
+/* Iterates over the values of a repeatable option. Set `*position` to 0 before the first call.
+ * Returns the next value, borrowed from the arguments, or NULL after the last one. */
 const char *cli_option_next(const struct cli_call *call, const char *name, size_t *position);
 
-/* Reads the options at the start of the arguments. False, with Go's text in `err`. */
+/* Parses and validates the options at the start of `argv`, following Go's flag package. Stores the
+ * options and the remaining arguments in `call`, which borrows from `argv`. On invalid input,
+ * returns false with Go's error message in `err`. */
 bool cli_parse(struct cli_call *call, const struct cli_command *command, int argc, char **argv,
                struct errmsg *err);
 
-/* Prints how the command is to be called. */
+/* Prints the command's help text to `out`. */
 void cli_help(const struct cli_call *call, FILE *out);
-/* Say on stderr what went wrong; both return 1, the exit status. cli_misuse adds how the command is
- * to be called. */
+/* Prints an error message and a newline to stderr. Returns 1, for use as the exit status. */
 int cli_fail(const char *format, ...) __attribute__((format(printf, 1, 2)));
+/* Prints an error message and the command's help text to stderr. Returns 1, for use as the exit
+ * status. */
 int cli_misuse(const struct cli_call *call, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
 
-/* Shows "COUNT WHAT" in one line of stderr, ten times a second, if that is a terminal. `what` NULL
- * wipes it. */
+/* Shows "COUNT WHAT" as a progress line on stderr, at most ten times per second. Does nothing
+ * unless stderr is a terminal. Pass NULL for `what` to erase the line. */
 void cli_progress(uint64_t count, const char *what);
-/* Reads the configuration as config_examine does, and checks its services and checks. Returns
- * owned; NULL: each problem was printed behind `prefix`, and logged if `opens_log`. */
+/* Loads the configuration with config_examine() and validates its service and check definitions.
+ * Returns a configuration to free with config_free(). On failure, prints each problem to stderr
+ * after `prefix` and returns NULL. If `opens_log` is true, the problems also go to the configured
+ * log. */
 struct config *cli_load_config(int argc, char **argv, bool opens_log, const char *prefix);
 
-/* All commands: cli_commands.c. */
+/* The top-level commands, defined in cli_commands.c. */
 extern const struct cli_command cli_commands[];
 
-/* Those that stand with their code. */
+/* The subcommands of `acl` and `tls`, defined in cli_acl.c and cli_tls.c. */
 extern const struct cli_command cli_acl_commands[];
 extern const struct cli_command cli_tls_commands[];
 
-/* What they run; each returns the exit status. */
+/* --- command handlers ---
+ *
+ * Each handler borrows `call`, prints its results to stdout and its errors to stderr, and returns
+ * the exit status. The status is 0 on success and 1 on failure unless stated otherwise. */
+
+/* `agent`: runs a server or a client agent until it shuts down. Returns 1 if the configuration is
+ * invalid or startup fails. */
 int cli_agent(const struct cli_call *call);
+/* `operator autopilot get-config`: prints the autopilot configuration. Returns 1 if the request
+ * fails. */
 int cli_autopilot_get(const struct cli_call *call);
+/* `operator autopilot set-config`: updates the given settings with check-and-set. Returns 1 if a
+ * value is invalid, a request fails, or the configuration changed concurrently. */
 int cli_autopilot_set(const struct cli_call *call);
+/* `catalog datacenters`: prints the known datacenters. Returns 1 if the request fails. */
 int cli_catalog_datacenters(const struct cli_call *call);
+/* `catalog nodes`: prints the matching nodes. Returns 1 if the request fails, but 0 if no node
+ * matches. */
 int cli_catalog_nodes(const struct cli_call *call);
+/* `catalog services`: prints the matching services. Returns 1 if the request fails, but 0 if no
+ * service matches. */
 int cli_catalog_services(const struct cli_call *call);
+/* `completion`: prints a completion script for bash, zsh or fish. Returns 1 for any other shell. */
 int cli_completion(const struct cli_call *call);
+/* `debug`: saves an agent's state, metrics and log to an archive or directory. Returns 1 if the
+ * agent is unreachable at the start or the output cannot be created. A failed capture is only
+ * reported. */
 int cli_debug(const struct cli_call *call);
+/* `event`: fires a user event and prints its ID. Returns 1 if an argument is invalid or a request
+ * fails. */
 int cli_event(const struct cli_call *call);
+/* `exec`: reports that remote execution is not supported. Always returns 1. */
 int cli_exec(const struct cli_call *call);
+/* `explain`: prints the history of a key, node or service. Works without a leader. Returns 1 if an
+ * argument is invalid or the request fails. */
 int cli_explain(const struct cli_call *call);
+/* `force-leave`: marks a failed member as left. Returns 1 if the request fails. */
 int cli_force_leave(const struct cli_call *call);
+/* `info`: prints the agent's statistics. Returns 1 if the request fails. */
 int cli_info(const struct cli_call *call);
+/* `join`: asks the agent to join each given address. Returns 1 only if no join succeeds. */
 int cli_join(const struct cli_call *call);
+/* `keygen`: prints a random 32-byte gossip key in base64. Fails only if out of memory. */
 int cli_keygen(const struct cli_call *call);
+/* `keyring`: lists, installs, activates or removes gossip keys. Returns 1 if the options are
+ * invalid or the operation fails on any member. */
 int cli_keyring(const struct cli_call *call);
+/* `kv delete`: deletes a key or a prefix. Returns 1 if the request or the -cas condition fails. */
 int cli_kv_delete(const struct cli_call *call);
+/* `kv export`: prints all keys with a prefix as JSON. Returns 1 if the request fails. */
 int cli_kv_export(const struct cli_call *call);
+/* `kv get`: prints values or key names. Returns 1 if the request fails or a single requested key
+ * does not exist. */
 int cli_kv_get(const struct cli_call *call);
+/* `kv import`: writes the keys from the output of `kv export`, one at a time. Returns 1 at the
+ * first failure, and keeps the keys that were already written. */
 int cli_kv_import(const struct cli_call *call);
+/* `kv put`: writes a key. Returns 1 if the request fails, or if -cas, -acquire or -release is
+ * refused. */
 int cli_kv_put(const struct cli_call *call);
+/* `leave`: makes the agent leave the cluster and shut down. Returns 1 if the request fails. */
 int cli_leave(const struct cli_call *call);
+/* `lock`: runs a child process while holding a lock or a semaphore slot. Returns 1 if the lock is
+ * not acquired. If the child fails, returns 2 with -child-exit-code and 0 without it. */
 int cli_lock(const struct cli_call *call);
+/* `operator log dump`: like cli_log_verify(), but also prints every record. */
 int cli_log_dump(const struct cli_call *call);
+/* `operator log verify`: checks the Raft log in a data directory without changing it. Returns 1 if
+ * the log is corrupt or missing, and 2 if -data-dir is missing or too long. */
 int cli_log_verify(const struct cli_call *call);
+/* `login` and `logout`: reports that auth methods are not supported. Always returns 1. */
 int cli_login(const struct cli_call *call);
+/* `maint`: enables, disables or shows maintenance mode. Returns 1 if the options conflict or a
+ * request fails. */
 int cli_maint(const struct cli_call *call);
+/* `manual`: prints the manual page in troff format. Always returns 0. */
 int cli_manual(const struct cli_call *call);
+/* `migrate`: copies the state from Consul and, with -switch, takes over its agents. Returns 1 if a
+ * check, the copy or the switch fails. A rehearsal that only lists remaining steps returns 0. */
 int cli_migrate(const struct cli_call *call);
+/* `members`: prints the gossip members. Returns 1 if the request fails, and 2 if no member
+ * matches. */
 int cli_members(const struct cli_call *call);
+/* `monitor`: streams the agent's log. SIGINT or SIGTERM exits the process with status 0. Returns 1
+ * if the stream fails or ends. */
 int cli_monitor(const struct cli_call *call);
+/* `operator raft list-peers`: prints the Raft configuration. Returns 1 if the request fails. */
 int cli_raft_list_peers(const struct cli_call *call);
+/* `operator raft remove-peer`: removes a server from the Raft configuration. Returns 1 if the
+ * request fails, or unless exactly one of -address and -id is given. */
 int cli_raft_remove_peer(const struct cli_call *call);
+/* `operator raft transfer-leader`: transfers leadership to another server. Returns 1 if the request
+ * fails. */
 int cli_raft_transfer_leader(const struct cli_call *call);
+/* `reload`: makes the agent reload its configuration. Returns 1 if the request fails. */
 int cli_reload(const struct cli_call *call);
+/* `rtt`: estimates the round-trip time between two nodes from their network coordinates. Returns 1
+ * if a request fails or a node has no coordinate. */
 int cli_rtt(const struct cli_call *call);
+/* `services deregister`: deregisters the services given by -id or by files. Returns 1 at the first
+ * failure. */
 int cli_services_deregister(const struct cli_call *call);
+/* `services register`: registers the services given by options or by files. Returns 1 at the first
+ * failure. */
 int cli_services_register(const struct cli_call *call);
+/* `session destroy`: destroys one session. Returns 1 if the request fails. */
 int cli_session_destroy(const struct cli_call *call);
+/* `session list`: prints the active sessions. Returns 1 if the request fails. */
 int cli_session_list(const struct cli_call *call);
+/* `snapshot inspect`: describes a snapshot file without contacting an agent. Returns 1 if the file
+ * is unreadable or corrupt. */
 int cli_snapshot_inspect(const struct cli_call *call);
+/* `snapshot restore`: uploads a snapshot file to replace the cluster state. Returns 1 if the file
+ * cannot be read or the request fails. */
 int cli_snapshot_restore(const struct cli_call *call);
+/* `snapshot save`: downloads and verifies a snapshot. On failure, returns 1 and leaves any existing
+ * file unchanged. */
 int cli_snapshot_save(const struct cli_call *call);
+/* `operator snapshot dump`: prints every record of the newest or the named snapshot in a data
+ * directory. Returns the same statuses as cli_state_verify(). */
 int cli_state_dump(const struct cli_call *call);
+/* `operator snapshot verify`: checks the snapshots in a data directory without changing them.
+ * Returns 1 if a snapshot is corrupt or missing, and 2 if -data-dir is missing or too long. */
 int cli_state_verify(const struct cli_call *call);
+/* `validate`: checks configuration files. Prints every problem and returns 1 if there is any. */
 int cli_validate(const struct cli_call *call);
+/* `version`: prints the emulated Consul version and the Proconsul version. Returns 1 for an unknown
+ * -format. */
 int cli_version(const struct cli_call *call);
+/* `watch`: prints the watched data once, or runs a handler after each change. SIGINT or SIGTERM
+ * exits the process with status 0. Returns 1 if the options are invalid or the handler fails. */
 int cli_watch(const struct cli_call *call);
 
 #endif

@@ -1,4 +1,4 @@
-/* consul acl: tokens, policies and roles. One set of commands serves all three. */
+/* The `acl` commands. Tokens, policies and roles share the same handlers. */
 
 #include <stdlib.h>
 #include <string.h>
@@ -8,7 +8,7 @@
 
 static const struct acl_noun {
     const char *one, *many, *title;
-    const char *id; /* the member that has it */
+    const char *id; /* name of the JSON member that holds the ID */
 } acl_nouns[] = {{"token", "tokens", "Token", "AccessorID"},
                  {"policy", "policies", "Policy", "ID"},
                  {"role", "roles", "Role", "ID"}};
@@ -17,7 +17,7 @@ static const struct acl_noun {
 #define POLICY (&acl_nouns[1])
 #define ROLE (&acl_nouns[2])
 
-/* The lists that tokens and roles have. */
+/* The list-valued members of tokens and roles. */
 static const struct acl_list {
     const char *member, *title, *merge_option;
 } acl_lists[] = {{"Policies", "Policies", "merge-policies"},
@@ -39,7 +39,7 @@ static const char *text_of(const json_t *object, const char *member)
     return json_slice(json_object_get(object, member)).data;
 }
 
-/* --- printing, as Consul 1.8 does --- */
+/* --- printing in the format of Consul 1.8 --- */
 
 static void print_value(const char *member, const json_t *value)
 {
@@ -110,7 +110,7 @@ static void print_record(const struct cli_call *call, json_t *record, bool liste
     } else if (listed) {
         (void)json_object_set_new(record, "Legacy", json_false());
     } else if (noun == TOKEN) {
-        (void)json_object_del(record, "ID"); /* A bootstrap has the secret there, too. */
+        (void)json_object_del(record, "ID"); /* The bootstrap response repeats the secret in ID. */
     }
     for (size_t i = 0; i < count; i++) {
         const json_t *value = json_object_get(record, lines[i][0]);
@@ -136,8 +136,8 @@ static void print_record(const struct cli_call *call, json_t *record, bool liste
     }
 }
 
-/* Makes one request, and prints the record or the list that comes. Takes `body`, which may be NULL.
- * Returns the exit status. */
+/* Sends one request and prints the record or list in the response. Takes ownership of `body`, which
+ * may be NULL. Returns the exit status. */
 static int acl_show(const struct cli_call *call, const char *method, const char *path, json_t *body,
                     const char *failure)
 {
@@ -170,10 +170,10 @@ static int acl_show(const struct cli_call *call, const char *method, const char 
     return 0;
 }
 
-/* --- which one is meant --- */
+/* --- resolving -id and -name --- */
 
-/* The id of the one record whose id begins so, or, without `prefix`, that has this name. False: it
- * has said why not. */
+/* Finds the ID of the record whose ID starts with `prefix` or, if `prefix` is NULL, whose name is
+ * `name`. Prints an error and returns false unless exactly one record matches. */
 static bool find_id(const struct cli_call *call, const struct acl_noun *noun, const char *prefix,
                     const char *name, char id[ACL_ID_BYTES])
 {
@@ -207,14 +207,15 @@ static bool find_id(const struct cli_call *call, const struct acl_noun *noun, co
     return found == 1 || cli_fail("Error determining %s ID: %s", noun->one, err.text) == 0;
 }
 
-/* The record that -id or -name mean. */
+/* The record that -id or -name selects. */
 struct acl_target {
     char id[ACL_ID_BYTES];
     char path[96];
     char failure[96];
 };
 
-/* `verb`: how a failure's text begins. False: it has said why there is none. */
+/* Resolves -id or -name and fills in `out`. `verb` starts the message in `out->failure`. Prints an
+ * error and returns false if the record cannot be identified. */
 static bool target_find(const struct cli_call *call, const char *verb, const char *suffix,
                         struct acl_target *out)
 {
@@ -235,9 +236,9 @@ static bool target_find(const struct cli_call *call, const char *verb, const cha
     return true;
 }
 
-/* --- options into a record --- */
+/* --- building a record from options --- */
 
-/* Takes `item`. */
+/* Appends `item` to the array `member`, creating the array if needed. Takes ownership of `item`. */
 static void record_add(json_t *record, const char *member, json_t *item)
 {
     if (!json_is_array(json_object_get(record, member))) {
@@ -246,7 +247,7 @@ static void record_add(json_t *record, const char *member, json_t *item)
     (void)json_array_append_new(json_object_get(record, member), item);
 }
 
-/* "name", or "name:dc1,dc2". */
+/* Parses "name" or "name:dc1,dc2" into a new JSON object. */
 static json_t *service_identity(const char *text)
 {
     size_t size = strcspn(text, ":");
@@ -259,7 +260,7 @@ static json_t *service_identity(const char *text)
     return identity;
 }
 
-/* False: it has said what is wrong. */
+/* Applies one option to `record`. Prints an error and returns false if the value is invalid. */
 static bool record_take(const struct cli_call *call, json_t *record, const char *option,
                         const char *value)
 {
@@ -304,7 +305,8 @@ static bool record_take(const struct cli_call *call, json_t *record, const char 
     return good;
 }
 
-/* Puts `record`, which it takes, with what the options say. */
+/* Applies all options to `record`, sends it with PUT and prints the response. Takes ownership of
+ * `record`. Returns the exit status. */
 static int record_put(const struct cli_call *call, const char *path, json_t *record,
                       const char *failure)
 {
@@ -350,8 +352,8 @@ static int acl_create(const struct cli_call *call)
                       failure);
 }
 
-/* A token loses the lists that it is not told to keep; the others keep what they are not told to
- * lose. */
+/* Updates a record. A token's lists are replaced unless the matching -merge option is given.
+ * Policies and roles keep their existing fields unless -no-merge is given. */
 static int acl_update(const struct cli_call *call)
 {
     struct acl_target target;
@@ -446,7 +448,8 @@ static int acl_set_agent_token(const struct cli_call *call)
     }
     int status = cli_read_data(call->argv[1], &secret) ? 0 : 1;
 
-    memset(call->argv[1], 'x', strlen(call->argv[1])); /* Others see the arguments. */
+    /* Other users can read the process's arguments. */
+    memset(call->argv[1], 'x', strlen(call->argv[1]));
     secret.size -= secret.size > 0 && secret.data[secret.size - 1] == '\n';
     json_open(&body, '{');
     json_member_string(&body, "Token", buffer_slice(&secret));

@@ -1,3 +1,5 @@
+/* The `agent` command. It loads the configuration and runs a server or a client agent. */
+
 #include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
@@ -15,8 +17,8 @@ static void cli_agent_usage(FILE *out)
     config_print_flags(out);
 }
 
-/* The program that asked for "-h" as a value ("-node -h") does not exist; Consul's parser would
- * take it so, we show help. */
+/* Treats -h in any position as a request for help. Consul would take it as the value in "-node -h",
+ * but that usage is not expected in practice. */
 static bool cli_agent_asks_for_help(int argc, char **argv)
 {
     for (int i = 0; i < argc; i++) {

@@ -1,4 +1,4 @@
-/* consul operator autopilot: what the leader does with servers by itself. */
+/* The `operator autopilot` commands, which show and change the autopilot configuration. */
 
 #include <errno.h>
 #include <inttypes.h>
@@ -11,8 +11,8 @@
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
 
-/* The fields in the order that they are shown, and the flags that set them. */
 enum autopilot_kind { AUTOPILOT_BOOL, AUTOPILOT_NUMBER, AUTOPILOT_DURATION, AUTOPILOT_TEXT };
+/* The configuration fields in display order, with the flags that set them. */
 static const struct autopilot_field {
     const char *name;
     const char *flag;
@@ -67,7 +67,8 @@ int cli_autopilot_get(const struct cli_call *call)
     return 0;
 }
 
-/* What a flag says, as the field's JSON; NULL if it says nothing sensible. */
+/* Converts a flag's value to a new JSON value for the field. Returns NULL if the value is
+ * invalid. */
 static json_t *autopilot_value(const struct autopilot_field *field, const char *text)
 {
     struct errmsg ignored;
@@ -76,10 +77,10 @@ static json_t *autopilot_value(const struct autopilot_field *field, const char *
 
     switch (field->kind) {
     case AUTOPILOT_BOOL:
-        return json_boolean(strchr("1tT", text[0]) != NULL); /* One of Go's words for it. */
+        return json_boolean(strchr("1tT", text[0]) != NULL); /* cli_parse() has validated it. */
     case AUTOPILOT_NUMBER: {
         errno = 0;
-        const long long number = strtoll(text, &end, 0); /* Also 0x10, as Go's flags. */
+        const long long number = strtoll(text, &end, 0); /* Like Go, accept 0x10. */
 
         return text[0] >= '0' && text[0] <= '9' && *end == 0 && errno == 0 ? json_integer(number)
                                                                            : NULL;
@@ -111,7 +112,8 @@ static int autopilot_change(json_t *root, const struct cli_call *call, struct er
     return 0;
 }
 
-/* Puts back what was fetched, changed; nobody else may have changed it meanwhile. */
+/* Writes the modified configuration with check-and-set. Sets `*stored` to false if another client
+ * has changed it since it was fetched. */
 static int autopilot_store(json_t *root, const struct cli_call *call, bool *stored,
                            struct errmsg *err)
 {

@@ -1,4 +1,4 @@
-/* consul catalog, consul session: what the cluster knows, as tables and lists. */
+/* The `catalog` and `session` commands. */
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -9,10 +9,10 @@
 
 enum {
     CATALOG_SHORT_ID_BYTES = 8,
-    CATALOG_TAGS_GAP = 6, /* between a service's name and its tags */
+    CATALOG_TAGS_GAP = 6, /* spaces between a service's name and its tags */
 };
 
-/* Appends `-filter`, `-near` and each `-node-meta` as parameters. */
+/* Appends -filter, -near and each -node-meta as query parameters. */
 static void catalog_put_query(struct buffer *path, const struct cli_call *call)
 {
     static const char *const names[] = {"filter", "near", "node-meta"};
@@ -25,7 +25,7 @@ static void catalog_put_query(struct buffer *path, const struct cli_call *call)
         while ((value = cli_option_next(call, names[i], &position)) != NULL) {
             const size_t key = strcmp(names[i], "node-meta") == 0 ? strcspn(value, "=") : 0;
 
-            /* The API has "key:value". */
+            /* The flag is written as "key=value", but the API expects "key:value". */
             buffer_printf(path, "%c%s=%.*s%s", mark, names[i], (int)key, value, key > 0 ? ":" : "");
             cli_put_escaped(path, value + key + (key > 0 ? 1 : 0));
             mark = '&';
@@ -33,7 +33,8 @@ static void catalog_put_query(struct buffer *path, const struct cli_call *call)
     }
 }
 
-/* The answer to PATH[/NAME]?QUERY; takes `path`. NULL: failed, said with `what` before it. */
+/* Fetches `path`, frees that buffer, and returns the JSON response, which the caller owns. On
+ * failure, prints an error that starts with `what` and returns NULL. */
 static json_t *catalog_fetch(const struct cli_call *call, struct buffer *path, const char *what)
 {
     struct errmsg err = {""};
@@ -59,7 +60,7 @@ static const char *catalog_text(const json_t *record, const char *name)
     return text == NULL ? "" : text;
 }
 
-/* "a=1, b=2" */
+/* Appends a JSON object as a table cell of the form "a=1, b=2". */
 static void catalog_put_map(struct buffer *table, json_t *map)
 {
     const char *between = "";
@@ -118,7 +119,8 @@ int cli_catalog_nodes(const struct cli_call *call)
     return 0;
 }
 
-/* The services of one node as the catalog lists all: each name with its tags. */
+/* Converts a /v1/catalog/node response to the format of /v1/catalog/services, which maps each
+ * service name to its tags. Takes ownership of `node`. */
 static json_t *catalog_services_of(json_t *node)
 {
     json_t *services = json_object();
@@ -132,7 +134,8 @@ static json_t *catalog_services_of(json_t *node)
 
         if (tags == NULL) {
             tags = json_array();
-            (void)json_object_set_new(services, name, tags); /* Without memory it is not listed. */
+            /* If out of memory, the service is omitted. */
+            (void)json_object_set_new(services, name, tags);
         }
         (void)json_array_extend(tags, json_object_get(service, "Tags"));
     }

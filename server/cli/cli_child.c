@@ -1,3 +1,5 @@
+/* Starts child processes that terminate when their parent does. */
+
 #include "server/cli/cli_child.h"
 
 #include <errno.h>
@@ -12,10 +14,11 @@
 
 #include "kv/util/buffer.h"
 
-/* In the new process: it gets `number` when its parent dies. The parent may be dead already. */
+/* Runs in the child and arranges for it to receive signal `number` when the parent dies. Exits if
+ * the parent has already died. */
 static void child_follow(pid_t parent, int number)
 {
-    (void)prctl(PR_SET_PDEATHSIG, number); /* Fails for no signal that there is. */
+    (void)prctl(PR_SET_PDEATHSIG, number); /* fails only for an invalid signal */
     if (getppid() != parent) {
         _exit(1);
     }
@@ -30,7 +33,8 @@ static void child_input(int input)
     }
 }
 
-/* Ends with the exit status of a shell that finds no program. */
+/* Replaces the process with the child command. On failure, exits with status 127, as a shell does
+ * when a program is not found. */
 static void child_exec(const struct cli_child *child)
 {
     char shell[] = "/bin/sh";
@@ -64,7 +68,7 @@ pid_t cli_child_start(const struct cli_child *child)
         (void)signal(SIGTERM, SIG_DFL);
         child_input(child->input);
         if (child->name != NULL) {
-            (void)setenv(child->name, child->variable, 1); /* Fails without memory only. */
+            (void)setenv(child->name, child->variable, 1); /* fails only if out of memory */
         }
         child_exec(child);
     }
@@ -78,7 +82,8 @@ pid_t cli_child_fork(void (*run)(void *context), void *context)
 
     if (pid == 0) {
         child_follow(parent, SIGKILL);
-        (void)signal(SIGINT, SIG_IGN); /* A terminal sends it to all: the parent decides. */
+        /* Ctrl-C signals the whole process group. Let the parent handle it. */
+        (void)signal(SIGINT, SIG_IGN);
         (void)signal(SIGTERM, SIG_DFL);
         run(context);
         _exit(0);

@@ -1,27 +1,32 @@
 #ifndef SERVER_CLI_CLI_CHILD_H
 #define SERVER_CLI_CLI_CHILD_H
 
-/* Programs that commands run: the handler of a watch, what a lock is held for. */
+/* Child processes of commands, such as a watch handler or the program that `lock` runs. */
 
 #include <stdbool.h>
 #include <stddef.h>
 #include <sys/types.h>
 
 struct cli_child {
-    int argc; /* words of the command */
+    int argc; /* number of words in `argv` */
     char **argv;
-    bool shell;           /* the words in a row are a line for the shell; else a program */
-    int input;            /* its standard input; -1: nothing */
-    const char *name;     /* a variable of its environment, */
-    const char *variable; /* and what it has */
+    /* If true, the words are joined and run by /bin/sh. Otherwise argv[0] is executed. */
+    bool shell;
+    int input;            /* descriptor for the child's standard input, or -1 for /dev/null */
+    const char *name;     /* name of an environment variable to set, or NULL */
+    const char *variable; /* value of that environment variable */
 };
 
-/* Starts it. It is killed when this process ends without having seen it end. Returns its ID, or -1
- * with errno. */
+/* Starts the child, which receives SIGTERM if this process dies first. Returns the process ID,
+ * which the caller must wait for, or -1 with errno set. If the program cannot be executed, the
+ * child exits with status 127. */
 pid_t cli_child_start(const struct cli_child *child);
-/* Starts `run(context)` in a process of its own, which ends when this one does. -1 with errno. */
+/* Forks a process that calls `run(context)` and exits. The process ignores SIGINT and receives
+ * SIGKILL if this process dies first. Returns the process ID, which the caller must wait for, or -1
+ * with errno set. */
 pid_t cli_child_fork(void (*run)(void *context), void *context);
-/* Go's words for how it ended: "exit status 3", "signal: terminated"; empty for success. */
+/* Writes a description of a waitpid() status to `out` in Go's wording, such as "exit status 3" or
+ * "signal: terminated". Writes an empty string if the child succeeded. */
 void cli_child_describe(int status, char *out, size_t size);
 
 #endif

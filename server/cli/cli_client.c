@@ -1,3 +1,5 @@
+/* The HTTP client of the command line: connection settings, requests and table output. */
+
 #include "server/cli/cli_client.h"
 
 #include <assert.h>
@@ -31,9 +33,10 @@ const struct cli_option cli_client_options[] = {
     {0},
 };
 
-/* --- where the server is --- */
+/* --- connection settings --- */
 
-/* What the flag says, or the environment; NULL: neither, or nothing. */
+/* Returns the flag's value or, failing that, the environment variable's. Returns NULL if both are
+ * unset or empty. */
 static const char *client_setting(const struct cli_call *call, const char *flag,
                                   const char *variable)
 {
@@ -43,7 +46,7 @@ static const char *client_setting(const struct cli_call *call, const char *flag,
     return value == NULL || value[0] == 0 ? NULL : value;
 }
 
-/* Whether the variable is one of Go's words for true. */
+/* Returns true if Go's strconv.ParseBool would parse `value` as true. `value` may be NULL. */
 static bool client_is_true(const char *value)
 {
     return value != NULL && cli_is_bool(value) && strchr("1tT", value[0]) != NULL;
@@ -70,7 +73,7 @@ static int client_secure(const struct cli_call *call, bool secure, struct cli_pl
     return secure ? tls_context_new(&options, &out->tls, err) : 0;
 }
 
-/* "host", "host:port", "[v6]", "[v6]:port". */
+/* Parses "host", "host:port", "[v6]" or "[v6]:port" into `out->host` and `out->port`. */
 static int client_split(const char *address, const char *default_port, struct cli_place *out,
                         struct errmsg *err)
 {
@@ -90,7 +93,7 @@ static int client_split(const char *address, const char *default_port, struct cl
     }
     memcpy(out->host, address, host_size);
     if (host_size == 0) {
-        (void)strcpy(out->host, "localhost"); /* ":8500", as Go dials it. */
+        (void)strcpy(out->host, "localhost"); /* Go treats ":8500" as localhost. */
     }
     (void)snprintf(out->port, sizeof(out->port), "%s", colon != NULL ? colon + 1 : default_port);
     return 0;
@@ -100,7 +103,8 @@ static int client_find(const struct cli_call *call, struct cli_place *out, struc
 {
     const char *address = client_setting(call, "http-addr", "CONSUL_HTTP_ADDR");
     bool secure = !call->own_agent &&
-                  client_is_true(getenv("CONSUL_HTTP_SSL")); /* "http://" does not revert it. */
+                  /* An "http://" prefix does not override CONSUL_HTTP_SSL=true. */
+                  client_is_true(getenv("CONSUL_HTTP_SSL"));
 
     address = address == NULL ? "127.0.0.1:8500" : address;
     const char *scheme_end = strstr(address, "://");
@@ -124,7 +128,8 @@ static int client_find(const struct cli_call *call, struct cli_place *out, struc
     return client_secure(call, secure, out, err);
 }
 
-/* The token of the flags or the environment; a file goes before both. Empty: none. */
+/* Copies the ACL token to `out`, or an empty string if there is none. A token file takes precedence
+ * over -token and CONSUL_HTTP_TOKEN. */
 static int client_token(const struct cli_call *call, char *out, struct errmsg *err)
 {
     const char *token = client_setting(call, "token", "CONSUL_HTTP_TOKEN");
@@ -136,7 +141,7 @@ static int client_token(const struct cli_call *call, char *out, struct errmsg *e
 
         size = fd < 0 ? -1 : read(fd, out, CLI_TOKEN_BYTES_MAX - 1);
         if (fd >= 0) {
-            (void)close(fd); /* Only read from. */
+            (void)close(fd); /* The file was only read, so no data can be lost. */
         }
         if (size < 0) {
             return errmsg_set_errno(err, -1, "Error loading token file: open %.200s", path);
@@ -150,7 +155,7 @@ static int client_token(const struct cli_call *call, char *out, struct errmsg *e
     return 0;
 }
 
-/* --- a request --- */
+/* --- requests --- */
 
 void cli_put_escaped(struct buffer *out, const char *text)
 {
@@ -185,7 +190,8 @@ static void client_put_target(struct buffer *out, const struct cli_call *call, c
     }
 }
 
-/* Go's url.Error: the method with one capital, the address, and what went wrong. */
+/* Formats an error like Go's url.Error, for example `Get "http://host/path": reason`. Returns
+ * -1. */
 static int client_fail(struct errmsg *err, const char *method, const struct cli_place *place,
                        const struct buffer *target, const char *what)
 {
@@ -208,7 +214,8 @@ static int client_fail(struct errmsg *err, const char *method, const struct cli_
     return -1;
 }
 
-/* CONSUL_HTTP_AUTH, "user:password", for a proxy before the agent. */
+/* Appends a Basic authorization header if CONSUL_HTTP_AUTH ("user:password") is set. The header is
+ * meant for a proxy in front of the agent. */
 static void client_put_auth(struct buffer *out)
 {
     const char *auth = getenv("CONSUL_HTTP_AUTH");
@@ -303,8 +310,9 @@ int cli_ask(const struct cli_call *call, const char *method, const char *path, s
     return cli_send(call, &request, out, err);
 }
 
-/* jansson knows no numbers above 2^63, which flags may be: they become texts. `"Flags":` stands in
- * no text of the answer, since quotes in texts are escaped. */
+/* Copies the response and turns every Flags number into a string, because flags can exceed
+ * jansson's signed 64-bit integers. Searching for `"Flags":` is safe, because quotes inside JSON
+ * strings are escaped. */
 static void client_quote_flags(const struct buffer *answer, struct buffer *out)
 {
     static const char mark[] = "\"Flags\":";
@@ -358,14 +366,14 @@ json_t *cli_fetch(const struct cli_call *call, const char *path, struct errmsg *
     return cli_fetch_next(call, path, 0, &answer, err);
 }
 
-/* --- what people read --- */
+/* --- tables --- */
 
 void cli_put_cell(struct buffer *table, const char *text)
 {
     buffer_append(table, text, strlen(text) + 1);
 }
 
-/* In characters, not bytes: names may have any. */
+/* Returns the length of UTF-8 text in characters. */
 static int cell_width(const char *text)
 {
     int width = 0;

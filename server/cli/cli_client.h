@@ -1,8 +1,8 @@
 #ifndef SERVER_CLI_CLI_CLIENT_H
 #define SERVER_CLI_CLI_CLIENT_H
 
-/* What commands that ask a server share: where it is, one HTTP request, and tables. Waits: the
- * command line has nothing else to do. */
+/* Helpers for commands that contact an agent: connection options, HTTP requests and table output.
+ * All requests block until they complete. */
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -13,70 +13,84 @@
 #include "server/cli/cli.h"
 
 enum {
+    /* size of a response that a command reads into memory */
     CLI_ANSWER_BYTES_MAX = 256 * 1024 * 1024,
+    /* size of a command's ACL token, including the terminating NUL */
     CLI_TOKEN_BYTES_MAX = 4096,
-    CLI_TIMEOUT_S = 120, /* without a byte from the server */
-    CLI_COLUMNS_MAX = 8, /* of a table */
+    CLI_TIMEOUT_S = 120, /* default time without progress after which a request fails */
+    CLI_COLUMNS_MAX = 8, /* columns in a table that a command prints */
 };
 
-/* The options that say which server and how: all commands take them that ask one. */
+/* The connection options, which every command that contacts an agent accepts. */
 extern const struct cli_option cli_client_options[];
 
-/* Whether the text is one of Go's words for true or false. */
+/* Returns true if `text` is a valid boolean for Go's strconv.ParseBool. */
 bool cli_is_bool(const char *text);
 
 struct cli_request {
     const char *method;
-    const char
-        *path; /* begins with a slash and may have a query; ?dc and ?stale come from the flags */
+    /* starts with a slash and may include a query; ?dc and ?stale are added from the options */
+    const char *path;
     struct slice body; /* may be empty */
-    int body_fd;       /* instead of `body`, what is in the file; -1: none */
-    int answer_fd;     /* where the body of an answer with status 200 goes; -1: into the answer */
-    const char
-        *progress;      /* for cli_progress: what the KiB of either file are; NULL: none is shown */
-    unsigned silence_s; /* for how long the server may say nothing; 0: CLI_TIMEOUT_S */
+    int body_fd;       /* file to send as the body instead of `body`, or -1 */
+    int answer_fd; /* file that receives the body of a 200 response, or -1 to keep it in memory */
+    /* label for cli_progress() while a file is transferred, or NULL to show no progress */
+    const char *progress;
+    unsigned silence_s; /* inactivity timeout in seconds; 0 means CLI_TIMEOUT_S */
 };
 
 struct cli_answer {
     int status;
-    uint64_t index; /* X-Consul-Index; 0: none */
+    uint64_t index; /* value of X-Consul-Index, or 0 if absent */
     struct buffer body;
 };
 
-/* The same for a blocking query, during which the server may be silent for `silence_s` seconds (0:
- * CLI_TIMEOUT_S), and for keys. `answer` has status and index, no body. A 404 is an empty list.
- * Flags of keys may be larger than jansson's numbers: they are texts. */
+/* Sends a GET request, which may be a blocking query, and parses the JSON response. `silence_s` is
+ * the inactivity timeout in seconds (0 means CLI_TIMEOUT_S). Stores the status and index in
+ * `answer`, whose body is left empty.
+ *
+ * Returns a value to release with json_decref(), or NULL with a message in `err`. A 404 response
+ * yields an empty array. Flags members are converted to strings, because they can exceed jansson's
+ * integer range. */
 json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned silence_s,
                        struct cli_answer *answer, struct errmsg *err);
 
-/* Whether the options name an agent in a way that can be understood. */
+/* Validates the agent address and TLS settings from the options and the environment, without
+ * connecting. Returns false with a message in `err` if they are invalid. */
 bool cli_client_check(const struct cli_call *call, struct errmsg *err);
 
-/* Sends one request to the server that the flags or the environment name, and reads its answer.
- * Returns 0, or -1 with the text as Consul's client says it ("Get \"http://…\": dial tcp …",
- * "Unexpected response code: 500 (…)") in `err`: then any status but 200. The answer's body is the
- * caller's. */
+/* Sends one request to the agent that the options or the environment specify, and reads the
+ * response into `out`. The caller must free `out->body`, even after a failure.
+ *
+ * Returns 0 if the status is 200. Otherwise returns -1 with a message in `err` that matches
+ * Consul's client, such as "Unexpected response code: 500 (...)". */
 int cli_send(const struct cli_call *call, const struct cli_request *request, struct cli_answer *out,
              struct errmsg *err);
-/* The same, for what fits into memory. */
+/* Like cli_send(), for a request and a response whose bodies are both held in memory. */
 int cli_ask(const struct cli_call *call, const char *method, const char *path, struct slice body,
             struct cli_answer *out, struct errmsg *err);
-/* The same, for a GET whose answer is JSON. Returns owned; NULL: see `err`. */
+/* Like cli_fetch_next() with the default timeout. Returns a value to release with json_decref(), or
+ * NULL with a message in `err`. */
 json_t *cli_fetch(const struct cli_call *call, const char *path, struct errmsg *err);
 
-/* What an argument means: itself, @FILE, or - for standard input. False: the text is on stderr. */
+/* Appends the data that an argument specifies to `out`. The argument is "@FILE" for a file, "-" for
+ * standard input, or else the data itself. Prints an error and returns false if reading fails. */
 bool cli_read_data(const char *argument, struct buffer *out);
 
-/* Appends a query parameter's value, escaped. */
+/* Appends `text`, percent-encoded for use as a query value or a path segment. Sets `out->failed` if
+ * out of memory. */
 void cli_put_escaped(struct buffer *out, const char *text);
 
-/* Appends "/v1/kv/KEY", with the key escaped as Go does it in a path: ready for a query. */
+/* Appends "/v1/kv/KEY", escaping the key as Go escapes a URL path. Sets `out->failed` if out of
+ * memory. */
 void cli_put_key(struct buffer *out, const char *key);
 
-/* A table is a buffer of cells, row after row. */
+/* Appends a copy of `text` as the next cell. A table is a buffer of NUL-terminated cells in row
+ * order. Sets `table->failed` if out of memory. */
 void cli_put_cell(struct buffer *table, const char *text);
-/* Prints it with two spaces between columns, each as wide as its widest cell. With -format=json: a
- * list with an object for each row behind the first, which has the names. */
+/* Prints the table to stdout in aligned columns. The first row holds the headings, and `columns`
+ * must not exceed CLI_COLUMNS_MAX. With -format=json, prints an array with one object per data row,
+ * keyed by the headings. The caller keeps ownership of `table`. */
 void cli_print_table(const struct cli_call *call, const struct buffer *table, size_t columns);
 
 #endif

@@ -1,4 +1,4 @@
-/* Every command with its options and what help says of it. Usage lines are Consul's. */
+/* The tables of commands, with their options and help texts. The usage lines match Consul's. */
 
 #include "server/cli/cli.h"
 
@@ -355,7 +355,7 @@ static const struct cli_command snapshot_commands[] = {
     CLI_END,
 };
 
-/* --- the cluster, this host --- */
+/* --- top-level commands --- */
 
 static const struct cli_option debug_options[] = {
     {"archive", CLI_SWITCH, NULL,

@@ -1,4 +1,5 @@
-/* consul debug: what an agent says of itself over some time, in one archive for whoever helps. */
+/* The `debug` command. It collects an agent's state, metrics and log into an archive for
+ * troubleshooting. */
 
 #include <errno.h>
 #include <fcntl.h>
@@ -28,7 +29,7 @@ static const struct debug_target {
 struct debug {
     const struct cli_call *call;
     char folder[PATH_MAX - 32];
-    unsigned wanted; /* a bit for each target */
+    unsigned wanted; /* bit mask of the entries of debug_targets to capture */
 };
 
 static volatile sig_atomic_t debug_interrupted;
@@ -38,8 +39,8 @@ static void debug_on_signal(int number)
     debug_interrupted = number;
 }
 
-/* Appends the answer to the target's file. A failure is told, and the rest goes on: a sick agent is
- * what this is for. */
+/* Requests one target and appends the response to its file. A failure is reported but does not stop
+ * the command, because the agent is likely to be unhealthy. */
 static void debug_capture(const struct debug *debug, unsigned which)
 {
     const struct debug_target *target = &debug_targets[which];
@@ -71,7 +72,8 @@ static void debug_follow_log(void *debug)
     debug_capture(debug, DEBUG_LOGS);
 }
 
-/* An interrupt ends it early, with what there is. */
+/* Captures data for `duration_s` seconds. SIGINT or SIGTERM ends the capture early and keeps the
+ * data collected so far. */
 static void debug_run(struct debug *debug, int64_t duration_s, int64_t interval_s)
 {
     const pid_t follower = cli_child_fork(debug_follow_log, debug);

@@ -1,5 +1,4 @@
-/* consul event: tells something to all agents. consul rtt: how far two nodes are from each other.
- */
+/* The `event`, `exec` and `rtt` commands. */
 
 #include <math.h>
 #include <stdio.h>
@@ -12,7 +11,8 @@
 
 /* --- event --- */
 
-/* Appends the filters as parameters. False, and the text on stderr: one is wrong. */
+/* Appends -node, -service and -tag as query parameters. Prints an error and returns false if a
+ * filter is invalid. */
 static bool event_put_filters(struct buffer *path, const struct cli_call *call)
 {
     static const char *const names[] = {"node", "service", "tag"};
@@ -72,7 +72,8 @@ int cli_event(const struct cli_call *call)
     if (name == NULL || name[0] == 0) {
         return cli_misuse(call, "Event name must be specified");
     }
-    /* Consul's program looks first whether an agent is there, and says so in these words. */
+    /* Consul's CLI first checks that the agent is reachable. Do the same to produce the same error
+     * message. */
     json_t *self = cli_fetch(call, "/v1/agent/self", &err);
     if (self == NULL) {
         return cli_fail("Error querying Consul agent: %s", err.text);
@@ -106,8 +107,8 @@ static double rtt_number(const json_t *coordinate, const char *name)
     return json_number_value(json_object_get(coordinate, name));
 }
 
-/* Vivaldi's: the distance of both vectors and both heights, and what both have learned to adjust
- * unless that would leave nothing. */
+/* Returns the Vivaldi distance between two coordinates in seconds: the Euclidean distance plus both
+ * heights and both adjustments. The adjustments are ignored if the result would not be positive. */
 static double rtt_seconds(const json_t *a, const json_t *b)
 {
     const json_t *left = json_object_get(a, "Vec");
@@ -126,7 +127,7 @@ static double rtt_seconds(const json_t *a, const json_t *b)
     return adjusted > 0 ? adjusted : raw;
 }
 
-/* NULL: the node has none. Borrowed from `entries`. */
+/* Returns the node's coordinate, borrowed from `entries`, or NULL if it has none. */
 static const json_t *rtt_find(const json_t *entries, const char *node, size_t node_size)
 {
     for (size_t i = 0; i < json_array_size(entries); i++) {
@@ -140,7 +141,7 @@ static const json_t *rtt_find(const json_t *entries, const char *node, size_t no
     return NULL;
 }
 
-/* The coordinates of servers as the datacenters see each other. `name`: "NODE.DATACENTER". */
+/* Returns the WAN coordinate of the server `name` ("NODE.DATACENTER"), or NULL if it has none. */
 static const json_t *rtt_find_wan(const json_t *datacenters, const char *name)
 {
     const size_t node_size = strcspn(name, ".");

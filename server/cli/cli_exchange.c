@@ -1,3 +1,5 @@
+/* Performs one blocking HTTP request on a private event loop. */
+
 #include "server/cli/cli_exchange.h"
 
 #include <errno.h>
@@ -14,12 +16,12 @@
 
 enum {
     EXCHANGE_PIECE_BYTES = 256 * 1024,
-    EXCHANGE_CHUNK_HEAD_BYTES = 10, /* "00040000\r\n" */
+    EXCHANGE_CHUNK_HEAD_BYTES = 10, /* a chunk header: eight hex digits and CRLF */
     EXCHANGE_CHUNK_TAIL_BYTES = 2,
 };
 
 struct exchange {
-    uint64_t file_bytes; /* read or written */
+    uint64_t file_bytes; /* bytes transferred from or to a file, for the progress line */
     uv_loop_t loop;
     uv_timer_t timer;
     struct stream stream;
@@ -31,13 +33,13 @@ struct exchange {
     bool written;
     bool answered;
     bool closed;
-    int status; /* why there is no answer: libuv's code */
+    int status; /* libuv error that ended the request, or 0 */
     struct errmsg *err;
     char room[EXCHANGE_PIECE_BYTES];
     char chunk[EXCHANGE_CHUNK_HEAD_BYTES + EXCHANGE_PIECE_BYTES + EXCHANGE_CHUNK_TAIL_BYTES];
 };
 
-/* --- what the loop tells --- */
+/* --- event loop callbacks --- */
 
 static void exchange_on_timer(uv_timer_t *timer)
 {
@@ -46,7 +48,7 @@ static void exchange_on_timer(uv_timer_t *timer)
     exchange->status = UV_ETIMEDOUT;
 }
 
-/* Something moved: the time-out begins anew. */
+/* Restarts the inactivity timeout. */
 static void exchange_moved(struct exchange *exchange)
 {
     const uint64_t silence_s =
@@ -70,8 +72,8 @@ static uv_buf_t exchange_on_alloc(struct stream *stream)
     return uv_buf_init(exchange->room, sizeof(exchange->room));
 }
 
-/* Moves the body from the parser to where it is wanted. Only the body that was asked for is the
- * file's: what else the server says is a text. */
+/* Moves the received body bytes from the parser to the output file or the response buffer. Only the
+ * body of a 200 response goes to the file, because any other body is an error message. */
 static int exchange_take_body(struct exchange *exchange)
 {
     struct slice body = answer_body(&exchange->parser);
@@ -130,7 +132,9 @@ static void exchange_on_written(struct stream_write *write, int status)
 {
     struct exchange *exchange = write->host;
 
-    (void)status; /* Who refuses a long body may close behind the answer: reading tells. */
+    /* A write error is ignored. A server that rejects a large body may respond and close early, and
+     * the read callback reports the outcome. */
+    (void)status;
     exchange->written = true;
     exchange_moved(exchange);
 }
@@ -140,9 +144,9 @@ static void exchange_on_closed(struct stream *stream)
     ((struct exchange *)stream->host)->closed = true;
 }
 
-/* --- the steps --- */
+/* --- connecting and sending --- */
 
-/* Runs the loop until the condition holds, or there is no hope for it. */
+/* Runs the event loop until the condition holds or the request fails. */
 #define exchange_await(exchange, condition)                                                        \
     while (!(condition) && (exchange)->status == 0) {                                              \
         (void)uv_run(&(exchange)->loop, UV_RUN_ONCE);                                              \
@@ -222,7 +226,7 @@ static int exchange_secure(struct exchange *exchange, const struct cli_place *pl
                                               stream_strerror(&exchange->stream, exchange->status));
 }
 
-/* Writes the bytes, and waits until they are taken or the server has answered already. */
+/* Writes the bytes and waits until the write completes or the server has responded. */
 static void exchange_write(struct exchange *exchange, struct slice bytes)
 {
     const uv_buf_t part = stream_part(bytes);
@@ -233,12 +237,13 @@ static void exchange_write(struct exchange *exchange, struct slice bytes)
     exchange->written = false;
     exchange->write = (struct stream_write){.on_written = exchange_on_written, .host = exchange};
     if (stream_write(&exchange->stream, &exchange->write, &part, 1) != 0) {
-        exchange->written = true; /* The other side is gone: reading tells. */
+        /* The peer has closed the connection. The read callback reports the outcome. */
+        exchange->written = true;
     }
     exchange_await(exchange, exchange->written || exchange->answered);
 }
 
-/* In chunks: whatever the file is, its size need not be known. */
+/* Sends the file with chunked encoding, so that its size need not be known in advance. */
 static int exchange_write_file(struct exchange *exchange, int fd)
 {
     char *piece = exchange->chunk + EXCHANGE_CHUNK_HEAD_BYTES;
@@ -252,7 +257,8 @@ static int exchange_write_file(struct exchange *exchange, int fd)
             return errmsg_set_errno(exchange->err, -1, "read");
         }
         cli_progress((exchange->file_bytes += (uint64_t)count) / 1024, exchange->request->progress);
-        const char first = piece[0]; /* snprintf's NUL falls on it. */
+        /* Save this byte, because snprintf overwrites it with a NUL. */
+        const char first = piece[0];
 
         (void)snprintf(exchange->chunk, EXCHANGE_CHUNK_HEAD_BYTES + 1, "%08x\r\n", (unsigned)count);
         piece[0] = first;
@@ -282,7 +288,7 @@ static int exchange_run(struct exchange *exchange, const struct cli_place *place
     }
     exchange_await(exchange, exchange->answered);
     if (exchange->status != 0) {
-        return exchange->status == UV_ECANCELED ? -1 /* It is told. */
+        return exchange->status == UV_ECANCELED ? -1 /* `err` is already set. */
                : exchange->status == UV_EOF
                    ? errmsg_set(exchange->err, -1, "EOF")
                    : errmsg_set(exchange->err, -1, "%s",
@@ -307,13 +313,13 @@ int cli_exchange(const struct cli_place *place, struct slice head,
         exchange->answer = answer;
         exchange->err = err;
         exchange->closed = true;
-        (void)uv_timer_init(&exchange->loop, &exchange->timer); /* Never fails. */
+        (void)uv_timer_init(&exchange->loop, &exchange->timer); /* cannot fail */
         exchange->timer.data = exchange;
         rc = exchange_run(exchange, place, head);
         exchange_close(exchange);
         uv_close((uv_handle_t *)&exchange->timer, NULL);
         (void)uv_run(&exchange->loop, UV_RUN_DEFAULT);
-        (void)uv_loop_close(&exchange->loop); /* Nothing is left in it. */
+        (void)uv_loop_close(&exchange->loop); /* All handles are closed, so this cannot fail. */
         answer_deinit(&exchange->parser);
     }
     free(exchange);

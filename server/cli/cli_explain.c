@@ -1,4 +1,5 @@
-/* explain: prints what a server concludes from the journal (server/explain/explain.h). */
+/* The `explain` command. It prints the explanation that a server derives from the journal (see
+ * server/explain/explain.h). */
 
 #include <stdio.h>
 #include <string.h>
@@ -16,7 +17,8 @@ static struct slice text_of(const json_t *object, const char *name)
     return json_slice(json_object_get(object, name));
 }
 
-/* In the zone of this machine, as its logs have it. Returns `out`, or "?" if there is no time. */
+/* Formats the timestamp in the member `name` in the local time zone, so that it can be compared
+ * with local logs. Returns `out`, or "?" if the timestamp is missing. */
 static const char *local_time(const json_t *object, const char *name, const char *format,
                               char out[WALL_TEXT_BYTES])
 {
@@ -30,7 +32,8 @@ static const char *local_time(const json_t *object, const char *name, const char
     return strftime(out, WALL_TEXT_BYTES, format, &parts) > 0 ? out : "?";
 }
 
-/* Names and outputs are strangers' bytes: none of them may steer the terminal. */
+/* Prints text with control characters replaced by spaces. Names and check output come from
+ * untrusted clients and could contain terminal escape sequences. */
 static void print_harmless(struct slice text)
 {
     const unsigned char *bytes = (const unsigned char *)text.data;
@@ -43,7 +46,7 @@ static void print_harmless(struct slice text)
     }
 }
 
-/* Prints the label right-aligned to `indent`, and behind it the text, broken at blanks. */
+/* Prints `label` right-aligned in `indent` columns, followed by the word-wrapped text. */
 static void print_paragraph(const char *label, int indent, struct slice text)
 {
     const size_t width = (size_t)(EXPLAIN_COLUMNS - indent);
@@ -104,7 +107,7 @@ static void print_events(const json_t *events)
     }
 }
 
-/* The newest comes last, where a terminal leaves it in sight. */
+/* Prints the explanation oldest first, so that the newest lines stay visible in a terminal. */
 static void print_answer(const json_t *answer, const char *subject, const char *name)
 {
     const json_t *spans = json_object_get(answer, "Spans");
@@ -149,7 +152,7 @@ int cli_explain(const struct cli_call *call)
 
     cli_put_key(&escaped, name);
     buffer_append_char(&escaped, 0);
-    /* Stale, since those who ask may have no leader just now. */
+    /* Use a stale read, because this command is often run while the cluster has no leader. */
     buffer_printf(&path, "/v1/operator/explain/%s/%s?stale&since=", subject,
                   escaped.failed ? "" : escaped.data + strlen("/v1/kv/"));
     cli_put_escaped(&path, since != NULL ? since : "");

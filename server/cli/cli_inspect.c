@@ -1,4 +1,4 @@
-/* consul snapshot inspect: what the state in an archive consists of. */
+/* Computes and prints the record statistics of `snapshot inspect`. */
 
 #include <inttypes.h>
 #include <jansson.h>
@@ -11,13 +11,14 @@
 #include "server/snapshot/archive.h"
 
 enum {
-    INSPECT_RECORD_BYTES = 8, /* the sizes of key and value, in the file */
+    INSPECT_RECORD_BYTES = 8, /* per-record overhead in the file for the key and value lengths */
     INSPECT_COLUMNS = 3,
     INSPECT_COLUMN_BYTES_MIN = 8,
-    INSPECT_GAP_BYTES = 6, /* between two columns */
+    INSPECT_GAP_BYTES = 6, /* spaces between columns */
 };
 
-/* Consul's names where it has the like. What is derived from other records has no count. */
+/* The record type that is reported for each table, using Consul's name where one exists. Records of
+ * a derived table (a secondary index) add to the size but not to the count. */
 static const struct {
     const char *name;
     bool derived;
@@ -41,18 +42,18 @@ static const struct {
     [STORE_JOURNAL] = {"Journal", false},
 };
 
-/* --- sums by name --- */
+/* --- totals by name --- */
 
 struct inspect_sum {
-    char *name; /* owned; any bytes */
+    char *name; /* owned; arbitrary bytes, not NUL-terminated */
     size_t name_size;
     uint64_t bytes;
     uint64_t count;
 };
 
 struct inspect_sums {
-    struct buffer list; /* struct inspect_sum each */
-    uint64_t bytes;     /* of all */
+    struct buffer list; /* array of struct inspect_sum */
+    uint64_t bytes;     /* total over the whole list */
 };
 
 static size_t sums_count(const struct inspect_sums *sums)
@@ -78,7 +79,8 @@ static void sums_deinit(struct inspect_sums *sums)
     buffer_deinit(&sums->list);
 }
 
-/* Names may come again later: see sums_finish. False without memory. */
+/* Adds to the last total if it has this name, and otherwise starts a new total. sums_finish()
+ * merges duplicate names later. Returns false if out of memory. */
 static bool sums_add(struct inspect_sums *sums, struct slice name, uint64_t bytes, uint64_t count)
 {
     struct inspect_sum *last = sums_count(sums) > 0 ? sums_at(sums, sums_count(sums) - 1) : NULL;
@@ -108,7 +110,7 @@ static int sum_compare_name(const void *a, const void *b)
     return slice_compare(sum_name(a), sum_name(b));
 }
 
-/* The largest first. */
+/* Orders totals by descending size, then by name. */
 static int sum_compare(const void *a, const void *b)
 {
     const struct inspect_sum *left = a, *right = b;
@@ -119,7 +121,7 @@ static int sum_compare(const void *a, const void *b)
     return sum_compare_name(a, b);
 }
 
-/* One sum for each name, in the order in which they are shown. */
+/* Merges totals that have the same name, and sorts the result for display. */
 static void sums_finish(struct inspect_sums *sums)
 {
     const size_t count = sums_count(sums);
@@ -145,9 +147,9 @@ static void sums_finish(struct inspect_sums *sums)
     qsort(sums->list.data, kept + 1, sizeof(struct inspect_sum), sum_compare);
 }
 
-/* --- a table --- */
+/* --- table output --- */
 
-/* As Consul: "0", "166B", "12.3KB", "2KB". */
+/* Appends a size in Consul's format, such as "0", "166B", "12.3KB" or "2KB". */
 static void put_size(struct buffer *out, uint64_t bytes)
 {
     static const char *const units[] = {"B", "KB", "MB", "GB", "TB"};
@@ -167,7 +169,7 @@ static void put_size(struct buffer *out, uint64_t bytes)
     buffer_printf(out, "%s%s", text, bytes == 0 ? "" : units[unit]);
 }
 
-/* A key may hold anything; here it is one line of a table. */
+/* Appends a name with control characters escaped, because a key may contain any byte. */
 static void put_name(struct buffer *out, struct slice name)
 {
     for (size_t i = 0; i < name.size; i++) {
@@ -181,7 +183,7 @@ static void put_name(struct buffer *out, struct slice name)
     }
 }
 
-/* Characters, not bytes. */
+/* Returns the length of UTF-8 text in characters. */
 static size_t cell_width(struct slice cell)
 {
     size_t width = 0;
@@ -192,7 +194,8 @@ static size_t cell_width(struct slice cell)
     return width;
 }
 
-/* Cells end with a NUL, rows with the last column's; each column is as wide as its widest cell. */
+/* Prints NUL-terminated cells as rows of INSPECT_COLUMNS aligned columns. The first pass measures
+ * the columns, and the second prints them. */
 static void print_table(struct slice cells)
 {
     size_t widths[INSPECT_COLUMNS] = {0};
@@ -255,11 +258,11 @@ static bool print_sums(const char *title, const struct inspect_sums *sums)
     return whole;
 }
 
-/* --- both forms --- */
+/* --- the report, as text or JSON --- */
 
 struct inspect {
-    const char *id;  /* meta.json's */
-    int64_t version; /* likewise */
+    const char *id;  /* ID from meta.json */
+    int64_t version; /* Version from meta.json */
     struct inspect_sums types, keys;
 };
 
@@ -330,9 +333,9 @@ static bool print_json(const struct archive *archive, const struct inspect *insp
     return whole;
 }
 
-/* --- reading --- */
+/* --- reading the archive --- */
 
-/* The first `depth` parts of a key, with the slashes between them. */
+/* Returns the first `depth` slash-separated segments of the key. */
 static struct slice key_group(struct slice key, size_t depth)
 {
     size_t slashes = 0;

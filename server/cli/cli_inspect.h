@@ -1,6 +1,8 @@
 #ifndef SERVER_CLI_CLI_INSPECT_H
 #define SERVER_CLI_CLI_INSPECT_H
 
+/* Record statistics for the `snapshot inspect` command. */
+
 #include <stdbool.h>
 #include <stddef.h>
 
@@ -13,8 +15,9 @@ struct cli_inspect_options {
     const char *key_prefix; /* -kvfilter */
 };
 
-/* What is in the archive, as Consul 1.10 and later print it, to stdout. False, and the text on
- * stderr: it cannot be read. */
+/* Reads the remaining records of the archive and prints their statistics to stdout in the format of
+ * Consul 1.10 and later. The caller keeps ownership of the archive. Prints an error to stderr and
+ * returns false if the archive cannot be read or memory runs out. */
 bool cli_inspect(struct archive *archive, const struct cli_inspect_options *options);
 
 #endif

@@ -1,4 +1,4 @@
-/* consul keygen, keyring: the keys that gossip is encrypted with. */
+/* The `keygen` and `keyring` commands, which manage gossip encryption keys. */
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -9,7 +9,10 @@
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
 
-enum { KEYGEN_BYTES = 32, KEYRING_RELAY_FACTOR_MAX = 5 };
+enum {
+    KEYGEN_BYTES = 32,
+    KEYRING_RELAY_FACTOR_MAX = 5 /* value of `keyring -relay-factor`, as in Consul */
+};
 
 int cli_keygen(const struct cli_call *call)
 {
@@ -18,7 +21,8 @@ int cli_keygen(const struct cli_call *call)
 
     (void)call;
     random_bytes(key, sizeof(key));
-    json_put_base64(&text, slice_from(key, sizeof(key))); /* with quotes */
+    /* This adds quotes, which are not printed. */
+    json_put_base64(&text, slice_from(key, sizeof(key)));
     if (!text.failed) {
         (void)printf("%.*s\n", (int)text.size - 2, text.data + 1);
     }
@@ -83,7 +87,7 @@ static int keyring_run(const struct cli_call *call, enum keyring_action action, 
     int rc;
 
     (void)printf("==> %s\n", keyring_actions[action].announcement);
-    (void)fflush(stdout); /* The answer takes some seconds if a member is silent. */
+    (void)fflush(stdout); /* The response takes several seconds if a member does not reply. */
     if (action <= KEYRING_LIST_PRIMARY) {
         pools = cli_fetch(call, path, &err);
         rc = pools == NULL ? -1 : 0;

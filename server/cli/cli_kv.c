@@ -1,4 +1,4 @@
-/* consul kv: reads and writes keys. */
+/* The `kv` commands, which read and write keys. */
 
 #include <errno.h>
 #include <inttypes.h>
@@ -11,9 +11,9 @@
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
 
-enum { KV_DATA_BYTES_MAX = 256 * 1024 * 1024 }; /* read from a file or standard input */
+enum { KV_DATA_BYTES_MAX = 256 * 1024 * 1024 }; /* data that a command reads from a file or stdin */
 
-/* --- what the sub-commands share --- */
+/* --- shared helpers --- */
 
 void cli_put_key(struct buffer *out, const char *key)
 {
@@ -30,7 +30,8 @@ void cli_put_key(struct buffer *out, const char *key)
     }
 }
 
-/* Reads all of a file or standard input. */
+/* Appends the rest of the file to `out`. Returns false if reading fails, memory runs out, or the
+ * data exceeds KV_DATA_BYTES_MAX. */
 static bool kv_read_all(FILE *file, struct buffer *out)
 {
     char piece[16384];
@@ -59,20 +60,21 @@ bool cli_read_data(const char *argument, struct buffer *out)
     const bool read = file != NULL && kv_read_all(file, out);
 
     if (!read) {
-        /* As Go says it: in small letters. */
+        /* Go spells this error in lower case. */
         (void)fprintf(stderr, "Error! Failed to read file: open %s: %s\n", argument + 1,
                       errno == ENOENT ? "no such file or directory" : strerror(errno));
     }
     if (file != NULL) {
-        (void)fclose(file); /* Only read from. */
+        (void)fclose(file); /* The file was only read, so no data can be lost. */
     }
     return read;
 }
 
 /* --- reading --- */
 
-/* A list of entries or keys, empty if there is none; takes `path`. NULL: it failed, and the text is
- * on stderr: as Consul's client tells it, the status without the server's words. */
+/* Fetches `path`, frees that buffer, and returns a new array of entries or keys, which may be
+ * empty. On failure, prints an error and returns NULL. Like Consul's client, it reports an HTTP
+ * error by its status code only. */
 static json_t *kv_list(const struct cli_call *call, struct buffer *path)
 {
     struct cli_answer answer = {0};
@@ -102,7 +104,7 @@ static const char *kv_text(const json_t *entry, const char *name)
     return text == NULL ? "" : text;
 }
 
-/* Appends the value, decoded unless it is wanted in base64. */
+/* Appends the entry's value, decoded unless `base64` is true. */
 static void kv_put_value(struct buffer *out, const json_t *entry, bool base64)
 {
     const struct slice value = slice_from_text(kv_text(entry, "Value"));
@@ -230,7 +232,8 @@ int cli_kv_export(const struct cli_call *call)
 
 /* --- writing --- */
 
-/* Sends the request. Returns 1 for the answer `true`, 0 for `false`, -1 with a text in `err`. */
+/* Sends a write request and frees `path`. Returns 1 if the response is `true`, 0 if it is `false`,
+ * or -1 with a message in `err`. */
 static int kv_send(const struct cli_call *call, const char *method, struct buffer *path,
                    struct slice body, struct errmsg *err)
 {
@@ -248,10 +251,10 @@ static int kv_send(const struct cli_call *call, const char *method, struct buffe
     return rc;
 }
 
-/* The four kinds of a write: which parameter, and what is said. */
+/* Describes one of the four kinds of `kv put`, with its messages for success and refusal. */
 struct kv_write {
-    const char *flag;     /* that asks for it, and the parameter */
-    const char *argument; /* the flag that has the parameter's value */
+    const char *flag;     /* option that selects this kind; also the name of the query parameter */
+    const char *argument; /* option that supplies the query parameter's value */
     const char *done, *refused, *refused_end;
 };
 
@@ -263,7 +266,8 @@ static const struct kv_write kv_writes[] = {
     {NULL, NULL, "Success! Data written to: ", "Error! Did not write to ", ""},
 };
 
-/* DATA as the options say. False: the text is on stderr. */
+/* Reads the DATA argument into `out`, decoding it if `base64` is true. Prints an error and returns
+ * false on failure. */
 static bool kv_put_data(const char *argument, bool base64, struct buffer *out)
 {
     struct buffer text = {0};
@@ -271,7 +275,8 @@ static bool kv_put_data(const char *argument, bool base64, struct buffer *out)
     bool good = cli_read_data(argument, base64 ? &text : out);
 
     if (good && base64 && !json_base64_decode(out, buffer_slice(&text), &err)) {
-        /* Consul's program goes on, and writes an empty value: that would lose one. */
+        /* Consul's CLI continues here and writes an empty value. Fail instead, to preserve the
+         * existing value. */
         (void)fprintf(stderr, "Error! Cannot base 64 decode data: %s\n", err.text);
         good = false;
     }
@@ -382,7 +387,7 @@ int cli_kv_delete(const struct cli_call *call)
     return rc == 1 ? 0 : 1;
 }
 
-/* One entry of what export has printed. False: the text is on stderr. */
+/* Writes one entry from the output of `kv export`. Prints an error and returns false on failure. */
 static bool kv_import_entry(const struct cli_call *call, const json_t *entry)
 {
     const char *key = json_string_value(json_find(entry, "key"));
@@ -435,7 +440,7 @@ int cli_kv_import(const struct cli_call *call)
         }
         for (size_t i = 0; good && i < json_array_size(list); i++) {
             good = kv_import_entry(call, json_array_get(list, i));
-            /* On a terminal its lines show how far it is. */
+            /* If stdout is a terminal, the "Imported" lines already show the progress. */
             cli_progress(i + 1, isatty(STDOUT_FILENO) ? NULL : "keys imported");
         }
         cli_progress(0, NULL);

@@ -1,8 +1,8 @@
-/* consul lock: runs a program while it holds a lock, or one of several places (a semaphore). Keys,
- * flags and values are those of Consul's own program, so that both exclude each other.
+/* The `lock` command. It runs a program while holding a lock or a slot of a semaphore. It uses the
+ * same keys, flags and values as Consul's CLI, so the two can compete for the same lock.
  *
- * Two more processes stand by: one renews the session, the other watches the lock. They die with
- * this one, so that the lock of a program that was killed is free after the session's TTL. */
+ * Two helper processes renew the session and monitor the lock. Both die with this process, so if
+ * the command is killed, its session expires and the lock is released. */
 
 #include <errno.h>
 #include <inttypes.h>
@@ -23,11 +23,13 @@
 enum {
     LOCK_TTL_S = 15,
     LOCK_RENEW_S = 7,
-    LOCK_WAIT_MS = 15000,     /* of one blocking query that watches the lock, */
-    LOCK_WAIT_TAKE_MS = 3000, /* and while it is wanted: a signal waits for its end */
-    LOCK_SILENCE_S = 30,      /* the server answers within its wait and a sixteenth */
-    LOCK_DELAY_RETRY_S = 1,   /* the key is free, and lock-delay holds it back */
-    LOCK_CHILD_GRACE_S = 5,   /* between SIGTERM and SIGKILL for a child that has lost its lock */
+    LOCK_WAIT_MS = 15000, /* blocking query time while the lock is held */
+    /* blocking query time while acquiring; short, because signals are checked between queries */
+    LOCK_WAIT_TAKE_MS = 3000,
+    /* request timeout; must exceed the wait time plus the server's 1/16 jitter */
+    LOCK_SILENCE_S = 30,
+    LOCK_DELAY_RETRY_S = 1, /* retry interval while lock-delay blocks a free key */
+    LOCK_CHILD_GRACE_S = 5, /* time between SIGTERM and SIGKILL after the lock is lost */
 };
 
 #define LOCK_FLAGS "3304740253564472344"
@@ -36,15 +38,16 @@ enum {
 struct lock {
     const struct cli_call *call;
     const char *prefix;
-    struct buffer path; /* of PREFIX/.lock, ready for a query */
+    struct buffer path; /* URL path of PREFIX/.lock, without a query */
     uint64_t places;
     char session[UUID_TEXT_BYTES + 1];
-    uint64_t deadline_ms; /* to have the lock; UINT64_MAX: none */
+    uint64_t deadline_ms; /* time by which the lock must be acquired; UINT64_MAX for no limit */
     bool verbose;
     pid_t renewer, watcher, child;
 };
 
-/* What a signal sends on to, and that one came. */
+/* State for the signal handlers: the last signal received, and the process ID of the child to which
+ * signals are forwarded. */
 static volatile sig_atomic_t lock_signalled;
 static volatile sig_atomic_t lock_child;
 
@@ -68,13 +71,14 @@ static void lock_say(const struct lock *lock, const char *text)
 {
     if (lock->verbose) {
         (void)printf("%s\n", text);
-        (void)fflush(stdout); /* The child writes there, too. */
+        (void)fflush(stdout); /* The child shares stdout, so flush to keep the output in order. */
     }
 }
 
 /* --- requests --- */
 
-/* PATH?QUERY with a value. Returns 1 for `true`, 0 for `false`, -1 with a text in `err`. */
+/* Sends a PUT request with `value` to `path` followed by `query`. Returns 1 if the response is
+ * `true`, 0 if it is `false`, or -1 with a message in `err`. */
 static int lock_put(const struct lock *lock, const struct buffer *path, const char *query,
                     struct slice value, struct errmsg *err)
 {
@@ -95,7 +99,7 @@ static int lock_put(const struct lock *lock, const struct buffer *path, const ch
     return rc;
 }
 
-/* For how long a question may wait for a change. */
+/* Returns the wait time for the next blocking query. */
 static uint64_t lock_wait_ms(const struct lock *lock)
 {
     const uint64_t now_ms = lock_now_ms();
@@ -107,8 +111,9 @@ static uint64_t lock_wait_ms(const struct lock *lock)
     return left_ms < LOCK_WAIT_TAKE_MS ? left_ms : LOCK_WAIT_TAKE_MS;
 }
 
-/* The lock's entry, owned; NULL: there is none, or `err` has a text. Waits for one newer than
- * `*index`, which it updates. */
+/* Reads the lock's KV entry with a blocking query on `*index`, and updates `*index`. The caller
+ * owns the result. Returns NULL if the key does not exist (`err` is empty) or the request fails
+ * (`err` has a message). */
 static json_t *lock_read(const struct lock *lock, uint64_t *index, struct errmsg *err)
 {
     struct cli_answer answer = {0};
@@ -176,24 +181,26 @@ static void lock_session_put(const struct lock *lock, const char *what)
     buffer_deinit(&answer.body);
 }
 
-/* In a process of its own, until it is killed. */
+/* Runs in a helper process and renews the session until the process is killed. */
 static void lock_renew(void *context)
 {
     for (;;) {
         (void)sleep(LOCK_RENEW_S);
-        lock_session_put(context, "renew"); /* A failure is tried again before the TTL is over. */
+        /* If this fails, the next attempt still comes within the TTL. */
+        lock_session_put(context, "renew");
     }
 }
 
-/* --- the lock of one --- */
+/* --- exclusive lock --- */
 
-/* Whether the entry is a lock's that this session holds. */
+/* Returns true if this command's session holds the entry. */
 static bool lock_is_ours(const struct lock *lock, const json_t *entry)
 {
     return strcmp(lock_text(entry, "Session"), lock->session) == 0;
 }
 
-/* Returns 1 when the lock is held, 0 to try again, -1 with a text in `err`. */
+/* Makes one attempt to acquire the lock. Returns 1 on success, 0 if the caller should retry, or -1
+ * with a message in `err`. */
 static int lock_try(const struct lock *lock, uint64_t *index, struct errmsg *err)
 {
     char query[128];
@@ -210,7 +217,7 @@ static int lock_try(const struct lock *lock, uint64_t *index, struct errmsg *err
         return errmsg_set(err, -1, "Existing key does not match lock use");
     }
     if (taken) {
-        return 0; /* The next read waits for a change. */
+        return 0; /* The next read blocks until the entry changes. */
     }
     (void)snprintf(query, sizeof(query), "?acquire=%s&flags=%s", lock->session, LOCK_FLAGS);
     const int rc = lock_put(lock, &lock->path, query, SLICE_EMPTY, err);
@@ -222,7 +229,8 @@ static int lock_try(const struct lock *lock, uint64_t *index, struct errmsg *err
     return rc;
 }
 
-/* Gives it back, and removes the key unless somebody else has it by now. */
+/* Releases the lock, then deletes the key unless another session has acquired it in the
+ * meantime. */
 static void lock_free(const struct lock *lock)
 {
     struct cli_answer answer = {0};
@@ -246,10 +254,13 @@ static void lock_free(const struct lock *lock)
     buffer_deinit(&answer.body);
 }
 
-/* --- a semaphore: the entry lists who has a place; each contender has a key with its session ---
- */
+/* --- semaphore ---
+ *
+ * The value of the .lock key lists the sessions that hold a slot. Each contender also locks a key
+ * that is named after its session, which shows that the session is alive. */
 
-/* The holders that the entry lists, without those whose contender keys are gone; owned. */
+/* Returns a new JSON object of the holders listed in `entry` whose sessions still hold a contender
+ * key. */
 static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, struct errmsg *err)
 {
     const char *value = lock_text(entry, "Value");
@@ -282,7 +293,8 @@ static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, s
     return holders;
 }
 
-/* Writes the list of holders if nobody else has meanwhile. Takes `holders`. */
+/* Writes the list of holders with check-and-set. Takes ownership of `holders`. Returns the result
+ * of lock_put(). */
 static int semaphore_write(const struct lock *lock, const json_t *entry, json_t *holders,
                            struct errmsg *err)
 {
@@ -321,7 +333,8 @@ static int semaphore_try(const struct lock *lock, uint64_t *index, struct errmsg
     if (json_object_size(holders) < lock->places) {
         (void)json_object_set_new(holders, lock->session, json_true());
         rc = semaphore_write(lock, entry, holders, err);
-        *index = rc == 0 ? 0 : *index; /* Somebody was faster: look again at once. */
+        /* If another contender wrote first, read again without blocking. */
+        *index = rc == 0 ? 0 : *index;
     } else {
         json_decref(holders);
     }
@@ -329,7 +342,7 @@ static int semaphore_try(const struct lock *lock, uint64_t *index, struct errmsg
     return rc;
 }
 
-/* The key that shows that this session wants a place. */
+/* Appends the URL path of this session's contender key. */
 static void semaphore_put_contender(struct buffer *out, const struct lock *lock)
 {
     cli_put_key(out, lock->prefix);
@@ -370,7 +383,7 @@ static void semaphore_free(const struct lock *lock)
         if (json_object_size(holders) > 0) {
             rc = semaphore_write(lock, entry, holders, &err);
         } else {
-            /* The last one removes the lock's entry, too. */
+            /* The last holder deletes the .lock key. */
             json_decref(holders);
             buffer_clear(&path);
             buffer_append_slice(&path, buffer_slice(&lock->path));
@@ -392,7 +405,7 @@ static void semaphore_free(const struct lock *lock)
     buffer_deinit(&path);
 }
 
-/* Whether the entry lists this session. */
+/* Returns true if the entry lists this command's session as a holder. */
 static bool semaphore_is_ours(const struct lock *lock, const json_t *entry)
 {
     struct buffer text = {0};
@@ -406,9 +419,10 @@ static bool semaphore_is_ours(const struct lock *lock, const json_t *entry)
     return listed;
 }
 
-/* --- the course of things --- */
+/* --- running the command --- */
 
-/* In a process of its own: ends when the lock is somebody else's. */
+/* Runs in a helper process. Returns when the lock is lost or more than -monitor-retry consecutive
+ * queries have failed. */
 static void lock_watch(void *context)
 {
     const struct lock *lock = context;
@@ -436,7 +450,8 @@ static void lock_watch(void *context)
     }
 }
 
-/* Returns 0 when the lock is held, else the exit status, after it has said why. */
+/* Blocks until the lock is acquired and returns 0. On failure, prints an error and returns the exit
+ * status. */
 static int lock_acquire(const struct lock *lock)
 {
     struct errmsg err = {""};
@@ -460,7 +475,8 @@ static void lock_stop(pid_t pid)
     }
 }
 
-/* Runs the child until it ends; it is ended when the lock is lost. Returns the exit status. */
+/* Runs the child until it exits, and terminates it if the lock is lost. Returns the command's exit
+ * status. */
 static int lock_run(struct lock *lock)
 {
     const struct cli_call *call = lock->call;
@@ -494,7 +510,7 @@ static int lock_run(struct lock *lock)
             lock->watcher = 0;
             (void)fprintf(stderr, "Lock lost, killing child\n");
             (void)kill(lock->child, SIGTERM);
-            (void)alarm(LOCK_CHILD_GRACE_S); /* lock_on_alarm */
+            (void)alarm(LOCK_CHILD_GRACE_S); /* handled by lock_on_alarm() */
         }
     }
     (void)alarm(0);
@@ -508,7 +524,7 @@ static int lock_run(struct lock *lock)
     return 0;
 }
 
-/* The child had its time to end by itself. */
+/* Kills a child that has not exited within LOCK_CHILD_GRACE_S of SIGTERM. */
 static void lock_on_alarm(int number)
 {
     (void)number;

@@ -1,4 +1,4 @@
-/* What is made from the table of commands: the manual page, and the completion of shells. */
+/* Generates the manual page and the shell completion scripts from the command tables. */
 
 #include <stdio.h>
 #include <string.h>
@@ -7,17 +7,17 @@
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
 
-enum { MANUAL_DEPTH_MAX = 4 }; /* of sub-commands */
+enum { MANUAL_DEPTH_MAX = 4 }; /* nesting depth of subcommands */
 
-/* Goes through all commands: each before its sub-commands. */
+/* An iterator that visits every command, each parent before its subcommands. */
 struct manual_walk {
-    const struct cli_command *at[MANUAL_DEPTH_MAX]; /* the next one of each level */
+    const struct cli_command *at[MANUAL_DEPTH_MAX]; /* next command to visit at each level */
     const struct cli_command *path[MANUAL_DEPTH_MAX];
-    size_t depth;  /* of the command that was given last, from 1 */
-    char name[64]; /* "kv get" */
+    size_t depth;  /* depth of the command returned last; 1 for a top-level command */
+    char name[64]; /* full name of the command returned last, such as "kv get" */
 };
 
-/* NULL: that were all. */
+/* Returns the next command, or NULL after the last one. */
 static const struct cli_command *manual_next(struct manual_walk *walk)
 {
     const struct cli_command *last = walk->depth == 0 ? NULL : walk->path[walk->depth - 1];
@@ -45,7 +45,8 @@ static const struct cli_command *manual_next(struct manual_walk *walk)
 
 /* --- manual page --- */
 
-/* Text in troff: no line begins with a dot or an apostrophe, and no dash becomes a hyphen. */
+/* Prints a line of text escaped for troff. A leading dot or apostrophe would start a request, and
+ * an unescaped dash would be typeset as a hyphen. */
 static void manual_text(const char *text)
 {
     (void)printf(text[0] == '.' || text[0] == '\'' ? "\\&" : "");
@@ -120,7 +121,7 @@ int cli_manual(const struct cli_call *call)
 
 /* --- completion --- */
 
-/* The words that may follow a command: sub-commands, or options. */
+/* Prints the subcommands and options that can follow `command`, each preceded by `between`. */
 static void completion_words(const struct cli_command *command, const char *between)
 {
     const struct cli_option *const lists[] = {command->options,
@@ -138,7 +139,7 @@ static void completion_words(const struct cli_command *command, const char *betw
     }
 }
 
-/* For bash, and for zsh with its bashcompinit. */
+/* Prints the bash completion script, which zsh also uses through bashcompinit. */
 static int completion_bash(void)
 {
     const struct cli_command root = {.commands = cli_commands, .local = true};

@@ -1,4 +1,4 @@
-/* consul members, join, leave, force-leave: who is in the cluster. */
+/* The `members`, `join`, `leave` and `force-leave` commands. */
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,7 +17,7 @@ static const char *members_tag(const json_t *member, const char *name)
     return text == NULL ? "" : text;
 }
 
-/* Servers are in all segments. */
+/* Returns the text of the Segment column. A server belongs to all segments. */
 static const char *members_segment(const json_t *member)
 {
     const char *segment = members_tag(member, "segment");
@@ -43,7 +43,8 @@ static const char *members_name(const json_t *member)
     return name == NULL ? "" : name;
 }
 
-/* As Consul sorts them: servers first, because '<' "all" is before '<' "default"; then by name. */
+/* Orders members by segment and then by name, as Consul does. Servers come first because "<all>"
+ * sorts before "<default>". */
 static int members_compare(const void *left, const void *right)
 {
     const json_t *a = *(const json_t *const *)left;
@@ -63,7 +64,7 @@ static void members_put_address(struct buffer *table, const json_t *member)
     buffer_append_char(table, 0);
 }
 
-/* All tags, in the order of the answer, which is the alphabet's. */
+/* Appends all tags as one cell. The agent has already sorted them alphabetically. */
 static void members_put_tags(struct buffer *table, const json_t *member)
 {
     json_t *tags = json_object_get(member, "Tags");
@@ -95,7 +96,7 @@ static void members_put_rest(struct buffer *table, const json_t *member)
         return;
     }
     cli_put_cell(table, server ? "server" : "client");
-    buffer_append(table, build, strcspn(build, ":")); /* Behind the colon stands a revision. */
+    buffer_append(table, build, strcspn(build, ":")); /* Omit the revision after the colon. */
     buffer_append_char(table, 0);
     cli_put_cell(table, members_tag(member, "vsn"));
     cli_put_cell(table, members_tag(member, "dc"));
@@ -127,7 +128,8 @@ static void members_print(const struct cli_call *call, const json_t **members, s
     buffer_deinit(&table);
 }
 
-/* Returns the exit status. */
+/* Prints the members whose status matches `status`, or all members if it is NULL. Returns the exit
+ * status, which is 2 if no member matches. */
 static int members_show(const struct cli_call *call, const json_t *list, struct regex *status)
 {
     const json_t **members = calloc(json_array_size(list) + 1, sizeof(const json_t *));

@@ -1,9 +1,11 @@
-/* migrate: from Consul's servers to ours, under running agents (docs/how-to/migration.md).
+/* The `migrate` command. It replaces Consul servers with Proconsul servers while the Consul agents
+ * keep running (docs/how-to/migration.md).
  *
- * Ours are members of Consul's pool, and send its agents away as long as they know one of its
- * servers. The last of these is told to leave: then it refuses writes, but gives snapshots for
- * five seconds more, while agents ask again for seven. In that time its state is copied and
- * compared, and it is pruned from the pool. */
+ * The Proconsul servers join Consul's gossip pool, but reject requests from its agents as long as
+ * any Consul server is a member. To switch, the command asks the last Consul server to leave. That
+ * server then rejects writes but serves snapshots for five more seconds, and agents retry their
+ * requests for seven seconds. Within that window, the command copies and compares the state and
+ * prunes the Consul servers from the pool. */
 
 #include <inttypes.h>
 #include <signal.h>
@@ -18,27 +20,29 @@
 #include "server/cli/cli_client.h"
 
 enum {
-    MIGRATE_LEAVE_MS = 60 * 1000, /* for Consul's server to stop taking writes */
+    MIGRATE_LEAVE_MS = 60 * 1000, /* time to wait for the Consul server to stop accepting writes */
     MIGRATE_POLL_US = 50 * 1000,
     MIGRATE_DIFFERENCES_SHOWN = 10,
-    MIGRATE_COPIES = 3, /* after that; what still comes then is the leader's own */
+    /* maximum number of final copies; log entries after that are the leader's internal writes */
+    MIGRATE_COPIES = 3,
     SERF_ALIVE = 1,
     SERF_LEFT = 3,
 };
 
 struct migration {
-    struct cli_call old; /* asks Consul */
+    struct cli_call old; /* copy of the invocation with -http-addr set to the Consul server */
     const struct cli_call *ours;
     json_t *old_self, *our_self;
-    json_t *rivals; /* Consul's servers: name -> Serf's status */
+    json_t *rivals; /* maps the name of each Consul server to its Serf status */
     uint64_t began_ms;
-    uint64_t index; /* of the last copy */
-    bool frozen;    /* Consul takes no writes any more */
+    uint64_t index; /* Raft index of the most recent copy */
+    bool frozen;    /* Consul has stopped accepting writes. */
     unsigned obstacles, losses, differences;
     struct errmsg err;
 };
 
-/* Prints a line behind the seconds since the start, and counts it, if there is a counter. */
+/* Prints a line prefixed with the elapsed seconds. Increments `*counter` unless `counter` is
+ * NULL. */
 __attribute__((format(printf, 3, 4))) static void say(const struct migration *migration,
                                                       unsigned *counter, const char *format, ...)
 {
@@ -55,7 +59,7 @@ __attribute__((format(printf, 3, 4))) static void say(const struct migration *mi
     (void)fflush(stdout);
 }
 
-/* What "A.B" leads to; NULL: nothing. */
+/* Returns the value at a dotted path such as "Config.Version", or NULL if it does not exist. */
 static const json_t *at(const json_t *value, const char *path)
 {
     for (size_t size; value != NULL && *path != '\0'; path += size + (path[size] == '.')) {
@@ -75,7 +79,7 @@ static bool is(const json_t *value, const char *path, const char *text)
     return strcmp(text_at(value, path), text) == 0;
 }
 
-/* --- checking --- */
+/* --- preflight checks --- */
 
 static void check_members(struct migration *migration, const json_t *members)
 {
@@ -119,7 +123,7 @@ static void check_settings(struct migration *migration)
     } obstacles[] = {
         {at(ours, "Member.Tags.cluster") == NULL,
          "-http-addr must be the address of a Proconsul server"},
-        /* That also keeps the state of servers which are in use from being replaced. */
+        /* This check also prevents overwriting a Proconsul cluster that is already in use. */
         {json_integer_value(json_object_get(migration->rivals, text_at(old, "Config.NodeName"))) !=
              SERF_ALIVE,
          "-from must be the address of a running Consul server, and the Proconsul servers must "
@@ -173,7 +177,8 @@ static bool check(struct migration *migration)
 
 static bool copy(struct migration *migration)
 {
-    const int fd = memfd_create("snapshot", MFD_CLOEXEC); /* It has all secrets: no file does. */
+    /* The snapshot contains secrets, so it is kept in memory instead of on disk. */
+    const int fd = memfd_create("snapshot", MFD_CLOEXEC);
     struct cli_answer saved = {0}, restored = {0};
     char *rest = NULL;
 
@@ -206,11 +211,12 @@ static bool copy(struct migration *migration)
     }
     buffer_deinit(&saved.body);
     buffer_deinit(&restored.body);
-    (void)close(fd); /* It is memory. */
+    (void)close(fd); /* Closing an in-memory file cannot lose data. */
     return ok;
 }
 
-/* What two records must agree in, by which they are found. Returns owned. */
+/* Serializes the fields that must be equal on both sides into a string, for use as a lookup key.
+ * The caller frees the string. */
 static char *essence(const json_t *record)
 {
     static const char *const members[] = {"Key",
@@ -231,7 +237,8 @@ static char *essence(const json_t *record)
     json_t *list = json_array();
 
     for (size_t i = 0; i < sizeof(members) / sizeof(members[0]); i++) {
-        (void)json_array_append(list, json_object_get(record, members[i])); /* if it has that */
+        /* A missing member is skipped. */
+        (void)json_array_append(list, json_object_get(record, members[i]));
     }
     char *text = json_dumps(list, JSON_COMPACT);
 
@@ -239,8 +246,9 @@ static char *essence(const json_t *record)
     return text;
 }
 
-/* Looks for each record of Consul's list in ours, and adds those found to `*same`. `name`: the
- * member that tells people which it is. */
+/* Fetches the list at `path` from both clusters and looks up each Consul record in Proconsul's
+ * list. Adds the number of matches to `*same`. `name` is the JSON member that identifies a record
+ * in messages. Returns false if a request fails. */
 static bool compare_list(struct migration *migration, const char *path, const char *name,
                          unsigned *same)
 {
@@ -256,7 +264,8 @@ static bool compare_list(struct migration *migration, const char *path, const ch
     {
         char *text = essence(record);
 
-        (void)json_object_set_new(known, text, json_true()); /* Else it counts as different. */
+        /* If this fails, the record is reported as different. */
+        (void)json_object_set_new(known, text, json_true());
         free(text);
     }
     for (i = 0; ok && (record = json_array_get(old, i)) != NULL; i++) {
@@ -318,7 +327,8 @@ static bool compare(struct migration *migration)
 
 /* --- switching --- */
 
-/* Returns the status; 0: no answer within `seconds`. */
+/* Sends a request to one cluster and returns the HTTP status, or 0 if there is no response within
+ * `seconds`. */
 static int ask(struct migration *migration, const struct cli_call *side, const char *method,
                const char *path, unsigned seconds)
 {
@@ -333,7 +343,8 @@ static int ask(struct migration *migration, const struct cli_call *side, const c
     return answer.status;
 }
 
-/* Whether the switch may come now; else it says what has to come before. */
+/* Returns true if the switch can proceed. Otherwise prints the steps that the operator must take
+ * first. */
 static bool is_ready(struct migration *migration, uint64_t copy_ms)
 {
     int64_t drain_ns = 0;
@@ -374,7 +385,7 @@ static bool freeze(struct migration *migration)
     const uint64_t deadline_ms = wall_now_ms() + MIGRATE_LEAVE_MS;
 
     say(migration, NULL, "Asking the last Consul server to leave");
-    /* It would answer only when it is gone. */
+    /* The server responds only after it has left, so do not wait for the response. */
     int status = ask(migration, &migration->old, "PUT", "/v1/agent/leave", 1);
 
     while ((status == 0 || status == 200) && wall_now_ms() < deadline_ms) {
@@ -388,7 +399,9 @@ static bool freeze(struct migration *migration)
     return migration->frozen;
 }
 
-/* A write that Consul has admitted in the last moment may come behind the first copy. */
+/* Makes the final copy. A write that Consul accepted at the last moment may commit after the first
+ * copy, so the copy is repeated until it includes Consul's last log index, at most MIGRATE_COPIES
+ * times. */
 static bool copy_last(struct migration *migration)
 {
     bool copied = false, whole = false;
@@ -403,7 +416,8 @@ static bool copy_last(struct migration *migration)
                 strtoull(text_at(self, "Stats.raft.last_log_index"), NULL, 10) <= migration->index;
         json_decref(self);
     }
-    /* A server that has never been a follower refuses stale reads now, but for snapshots. */
+    /* The comparison may be impossible. At this point, a Consul server that has never been a
+     * follower rejects all stale reads except snapshots. */
     if (copied && !compare(migration) && migration->differences == 0) {
         say(migration, NULL,
             "Skipped the final comparison; the copy was verified only by the snapshot's checksums: "
@@ -449,7 +463,8 @@ static int migrate(struct migration *migration)
         say(migration, NULL, "Ready: run this command again with -switch to migrate");
         return 0;
     }
-    /* From here on nobody would serve the agents if we stopped half way. */
+    /* Block all signals. An interruption after this point would leave the agents without any
+     * server. */
     (void)sigfillset(&all);
     (void)sigprocmask(SIG_BLOCK, &all, NULL);
     if (!freeze(migration) || !copy_last(migration)) {

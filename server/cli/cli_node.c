@@ -1,4 +1,4 @@
-/* Commands for the agent of this host: consul info, maint, monitor, reload. */
+/* The `info`, `maint`, `monitor` and `reload` commands, which act on a single agent. */
 
 #include <signal.h>
 #include <stdio.h>
@@ -8,7 +8,7 @@
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
 
-enum { NODE_MONITOR_SILENCE_S = 7 * 24 * 3600 }; /* a quiet log is no fault */
+enum { NODE_MONITOR_SILENCE_S = 7 * 24 * 3600 }; /* The log may be quiet for days. */
 
 /* --- info --- */
 
@@ -22,7 +22,7 @@ int cli_info(const struct cli_call *call)
     if (self == NULL) {
         return cli_fail("Error querying agent: %s", err.text);
     }
-    /* The agent sorts them. */
+    /* The agent returns the statistics already sorted. */
     json_object_foreach(json_object_get(self, "Stats"), name, group)
     {
         const char *key;
@@ -129,11 +129,11 @@ int cli_maint(const struct cli_call *call)
 
 /* --- monitor, reload --- */
 
-/* Consul's program ends so, too. */
+/* Exits with status 0 on a signal, as Consul's CLI does. */
 static void monitor_on_signal(int number)
 {
     (void)number;
-    _exit(0); /* The log went out piece by piece. */
+    _exit(0); /* The log is written unbuffered, so there is nothing to flush. */
 }
 
 int cli_monitor(const struct cli_call *call)

@@ -1,5 +1,5 @@
-/* For operators. Here what needs no server: is what lies in a data directory sound, and what is in
- * it. */
+/* The `operator log` and `operator snapshot` commands. They verify and dump the files in a data
+ * directory without contacting a server. */
 
 #include <assert.h>
 #include <stdbool.h>
@@ -12,8 +12,9 @@
 #include "server/snapshot/inspect.h"
 
 enum {
+    /* length of a path that `operator log` and `operator snapshot` read */
     OPERATOR_PATH_BYTES_MAX = 4096,
-    OPERATOR_STATUS_MISUSE = 2, /* 1 says that something is damaged */
+    OPERATOR_STATUS_MISUSE = 2, /* exit status for a usage error; 1 means corrupt data */
 };
 
 static void operator_on_progress(uint64_t records)
@@ -56,7 +57,7 @@ static int operator_snapshot(const char *data_dir, bool dump, const char *name)
     return rc == 0 ? 0 : 1;
 }
 
-/* The folder that is looked into. NULL: none is named, or its name is too long; said so. */
+/* Returns the value of -data-dir. Prints an error and returns NULL if it is missing or too long. */
 static const char *operator_folder(const struct cli_call *call)
 {
     const char *folder = cli_option_text(call, "data-dir");

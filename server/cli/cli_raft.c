@@ -1,4 +1,4 @@
-/* consul operator raft: the servers of the cluster. */
+/* The `operator raft` commands, which list and remove Raft peers and transfer leadership. */
 
 #include <jansson.h>
 #include <stdio.h>

@@ -1,4 +1,4 @@
-/* consul services: registers and deregisters services of the local agent. consul validate. */
+/* The `services register`, `services deregister` and `validate` commands. */
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -36,7 +36,7 @@ static int services_register_one(const struct cli_call *call, const json_t *defi
     return 0;
 }
 
-/* What the options say; owned. */
+/* Builds a service definition from the options. The caller owns the result. */
 static json_t *services_from_options(const struct cli_call *call)
 {
     static const char *const texts[] = {"name", "id", "address", "kind"};
@@ -186,7 +186,8 @@ int cli_validate(const struct cli_call *call)
         argv[argc++] = file_flag;
         argv[argc++] = call->argv[i];
     }
-    log_level_set(LOG_ERROR); /* Keys without effect are no fault. */
+    /* Suppress the warnings about keys that have no effect. They are not errors. */
+    log_level_set(LOG_ERROR);
     struct config *config = cli_load_config(argc, argv, false, "Config validation failed: ");
 
     free(argv);

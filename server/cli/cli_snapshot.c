@@ -1,4 +1,4 @@
-/* consul snapshot: the state as an archive in a file, and back. */
+/* The `snapshot save`, `snapshot restore` and `snapshot inspect` commands. */
 
 #include <errno.h>
 #include <fcntl.h>
@@ -16,8 +16,10 @@
 #include "server/snapshot/archive.h"
 #include "server/v1/consul_state.h"
 
-#define SNAPSHOT_STATE_BYTES_MAX ((uint64_t)64 << 30) /* unpacked, when a file is looked into */
+/* uncompressed state in a snapshot file that a command verifies or inspects */
+#define SNAPSHOT_STATE_BYTES_MAX ((uint64_t)64 << 30)
 
+/* length of the path that `snapshot save` writes */
 enum { SNAPSHOT_PATH_BYTES_MAX = 4096 };
 
 /* --- files --- */
@@ -29,7 +31,7 @@ static const char *temporary_folder(void)
     return folder == NULL || folder[0] == '\0' ? "/tmp" : folder;
 }
 
-/* As Go words it. */
+/* Writes the message for an errno value with a lower-case first letter, as Go prints it. */
 static void say_lower(char *out, size_t size, int error)
 {
     (void)snprintf(out, size, "%s", strerror(error));
@@ -40,8 +42,8 @@ static void say_lower(char *out, size_t size, int error)
 
 /* --- subcommands --- */
 
-/* Appends the member behind a "-", if it is one of the list's and a text. False: it cannot be part
- * of a file's name; said so. */
+/* Appends "-" and `text` if `word` appears in the comma-separated `list` and `text` is not NULL.
+ * Prints an error and returns false if `text` contains a slash. */
 static bool name_append(struct buffer *out, const char *list, const char *word, const char *text)
 {
     const size_t size = strlen(word);
@@ -68,7 +70,8 @@ static const char *member_text(const json_t *object, const char *name)
     return json_string_value(json_object_get(object, name));
 }
 
-/* False: said why. */
+/* Appends each field that `list` selects. Prints an error and returns false if a field cannot be
+ * part of a file name. */
 static bool name_append_all(struct buffer *out, const char *list, const json_t *self)
 {
     const json_t *config = json_object_get(self, "Config");
@@ -84,8 +87,8 @@ static bool name_append_all(struct buffer *out, const char *list, const json_t *
            name_append(out, list, "status", status);
 }
 
-/* The file's name with what -append-filename lists of the server in it, and a NUL. False: said why.
- */
+/* Appends `path` to `out` as a NUL-terminated string, with the fields selected by -append-filename
+ * inserted before the extension. Prints an error and returns false on failure. */
 static bool snapshot_name(const struct cli_call *call, const char *path, struct buffer *out)
 {
     const char *list = cli_option(call, "append-filename");
@@ -118,8 +121,8 @@ static bool snapshot_name(const struct cli_call *call, const char *path, struct 
     return done && !out->failed;
 }
 
-/* The file that is being written. A signal that ends the program removes it: what is left of it
- * serves nobody. */
+/* Path of the temporary file that is being written. The signal handler removes it, so that an
+ * interrupted save leaves no partial file. */
 static char save_name[SNAPSHOT_PATH_BYTES_MAX];
 
 static void save_on_signal(int number)
@@ -165,7 +168,8 @@ static int save_fetch(const struct cli_call *call, int fd)
     return rc == 0 ? 0 : 1;
 }
 
-/* Gives the file its name when it is sound: a bad one is never taken for a snapshot. */
+/* Verifies the downloaded file and only then renames it to `path`, so that a corrupt file is never
+ * mistaken for a snapshot. Returns the exit status. */
 static int save_verify(int fd, const char *path)
 {
     struct consul_import import = consul_import_begin("");
@@ -208,11 +212,11 @@ static int snapshot_save_as(const struct cli_call *call, const char *path)
         (void)unlink(save_name);
     }
     save_guard(SIG_DFL);
-    (void)close(fd); /* It is synced, or not wanted. */
+    (void)close(fd); /* The file has already been synced or removed. */
     return status;
 }
 
-/* The only argument. NULL: it is missing; said so. */
+/* Returns the FILE argument. Prints an error and returns NULL if it is missing. */
 static const char *snapshot_path(const struct cli_call *call)
 {
     if (call->argc == 0) {
@@ -269,12 +273,12 @@ int cli_snapshot_restore(const struct cli_call *call)
         (void)printf("%.*sRestored snapshot\n", (int)answer.body.size,
                      buffer_slice(&answer.body).data);
     }
-    (void)close(request.body_fd); /* Only read from. */
+    (void)close(request.body_fd); /* The file was only read, so no data can be lost. */
     buffer_deinit(&answer.body);
     return rc == 0 ? 0 : 1;
 }
 
-/* As Consul 1.8 does. */
+/* Prints the snapshot's metadata in the format of Consul 1.8. */
 static void inspect_print(const struct archive *archive)
 {
     const struct slice text = archive_description(archive);
@@ -290,7 +294,7 @@ static void inspect_print(const struct archive *archive)
     json_decref(root);
 }
 
-/* False: said why. */
+/* Parses the options of `snapshot inspect`. Prints an error and returns false if one is invalid. */
 static bool inspect_parse(const struct cli_call *call, struct cli_inspect_options *out)
 {
     const char *format = cli_option(call, "format");
@@ -321,7 +325,6 @@ static bool inspect_parse(const struct cli_call *call, struct cli_inspect_option
     return true;
 }
 
-/* Needs no server. */
 int cli_snapshot_inspect(const struct cli_call *call)
 {
     const char *path = snapshot_path(call);
@@ -357,6 +360,6 @@ int cli_snapshot_inspect(const struct cli_call *call)
         status = 0;
     }
     archive_free(archive);
-    (void)close(fd); /* Only read from. */
+    (void)close(fd); /* The file was only read, so no data can be lost. */
     return status;
 }

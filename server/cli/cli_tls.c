@@ -1,4 +1,5 @@
-/* consul tls: an authority and certificates, with Consul's names and files. ECDSA P-256. */
+/* The `tls` commands. They create a CA and certificates with ECDSA P-256 keys, using the same
+ * subject names and file names as Consul. */
 
 #include <fcntl.h>
 #include <limits.h>
@@ -11,13 +12,13 @@
 #include "kv/util/buffer.h"
 #include "server/cli/cli.h"
 
-enum { TLS_DAYS_MAX = 36500 }; /* for which a certificate is made */
+enum { TLS_DAYS_MAX = 36500 }; /* days of validity of a generated certificate */
 
-/* A certificate with its key. It starts zeroed. */
+/* A certificate and its private key. Initialize it to zero. */
 struct tls_pair {
     X509 *certificate;
     EVP_PKEY *key;
-    char files[2][PATH_MAX]; /* of the one, and of the other */
+    char files[2][PATH_MAX]; /* paths of the certificate and the key, in that order */
 };
 
 static const char *option_or(const struct cli_call *call, const char *name, const char *otherwise)
@@ -31,7 +32,8 @@ static void pair_deinit(const struct tls_pair *pair)
     EVP_PKEY_free(pair->key);
 }
 
-/* Returns the file that is there already; NULL: neither is. */
+/* Sets the two file names of the pair. Returns the name of one that already exists, or NULL if
+ * neither does. */
 static const char *pair_name(struct tls_pair *pair, const char *first, const char *rest)
 {
     (void)snprintf(pair->files[0], PATH_MAX, "%s-%s.pem", first, rest);
@@ -41,7 +43,7 @@ static const char *pair_name(struct tls_pair *pair, const char *first, const cha
                                                : NULL;
 }
 
-/* `value` is in the syntax of OpenSSL's x509v3_config. */
+/* Adds an X.509 extension to the certificate. `value` uses OpenSSL's x509v3_config syntax. */
 static bool pair_extend(const struct tls_pair *pair, const struct tls_pair *issuer, int nid,
                         const char *value)
 {
@@ -55,7 +57,8 @@ static bool pair_extend(const struct tls_pair *pair, const struct tls_pair *issu
     return added;
 }
 
-/* `issuer` may be `pair`. It is valid since a minute ago: clocks differ. */
+/* Generates a key and an unsigned certificate. Pass `pair` as `issuer` for a self-signed
+ * certificate. The validity period starts one minute in the past to allow for clock skew. */
 static bool pair_begin(struct tls_pair *pair, const struct tls_pair *issuer, const char *name,
                        uint64_t days)
 {
@@ -85,7 +88,8 @@ static bool pair_begin(struct tls_pair *pair, const struct tls_pair *issuer, con
     return good;
 }
 
-/* Signs it, if all went well so far, and writes both files or none. Returns the exit status. */
+/* Signs the certificate and writes both files, or neither on failure. If `good` is false, an
+ * earlier step has failed, and only an error is printed. Returns the exit status. */
 static int pair_save(const struct tls_pair *pair, const struct tls_pair *issuer, bool good)
 {
     if (!good || X509_sign(pair->certificate, issuer->key, EVP_sha256()) == 0) {

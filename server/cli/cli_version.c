@@ -1,3 +1,5 @@
+/* The `version` command. */
+
 #include <stdio.h>
 #include <string.h>
 
@@ -23,7 +25,7 @@ int cli_version(const struct cli_call *call)
         (void)fprintf(stderr, "Unknown format: %s\n", format);
         return 1;
     }
-    /* First Consul's line, which tools parse. */
+    /* Print Consul's version line first, because tools parse it. */
     (void)printf("Consul v%s\nProconsul v%s\n", PROCONSUL_CONSUL_VERSION, PROCONSUL_VERSION);
     return 0;
 }

@@ -1,4 +1,5 @@
-/* consul watch: prints what the cluster knows of something, or runs a handler at each change. */
+/* The `watch` command. It prints the result of a query once, or runs a handler whenever the result
+ * changes. */
 
 #include <errno.h>
 #include <inttypes.h>
@@ -17,14 +18,14 @@
 #include "server/config/config.h"
 
 enum {
-    WATCH_RETRY_S = 5,       /* after the first failure, then twice as long and so on, */
-    WATCH_RETRY_S_MAX = 180, /* as Consul waits */
-    WATCH_POST_S = 10,       /* for an HTTP handler that names no time */
-    WATCH_SILENCE_S = 700,   /* a blocking query waits for five minutes, or for ten */
+    WATCH_RETRY_S = 5, /* delay after the first failed query; doubles after each further failure */
+    WATCH_RETRY_S_MAX = 180, /* seconds between retries of a failed watch query, as in Consul */
+    WATCH_POST_S = 10,       /* default timeout of an HTTP handler */
+    WATCH_SILENCE_S = 700, /* request timeout; exceeds the ten-minute maximum of a blocking query */
 };
 
-/* Consul's program prints all members of its own records, in their order, whatever the answer has:
- * here they stand with what they are when missing. */
+/* Consul's CLI prints every field of its Go structs in declaration order, even if the response
+ * omits the field. These JSON templates give that order and the default values. */
 #define WATCH_NODE                                                                                 \
     "{\"ID\":\"\",\"Node\":\"\",\"Address\":\"\",\"Datacenter\":\"\",\"TaggedAddresses\":null,"    \
     "\"Meta\":null,\"CreateIndex\":0,\"ModifyIndex\":0}"
@@ -42,7 +43,8 @@ enum {
     "\"Weights\":{\"Passing\":1,\"Warning\":1},\"EnableTagOverride\":false,\"CreateIndex\":0,"     \
     "\"ModifyIndex\":0,\"Proxy\":{\"MeshGateway\":{},\"Expose\":{}},\"Connect\":{}}"
 
-/* Of the answers of each type; those of others are printed as they are. */
+/* Maps a watch type to the template for its result. Results of other types are printed
+ * unchanged. */
 static const char watch_shapes[] =
     "{\"key\":[" WATCH_KEY "],\"keyprefix\":[" WATCH_KEY "],\"nodes\":[" WATCH_NODE "],"
     "\"service\":[{\"Node\":" WATCH_NODE ",\"Service\":" WATCH_SERVICE ",\"Checks\":[" WATCH_CHECK
@@ -50,12 +52,12 @@ static const char watch_shapes[] =
     "\"checks\":[" WATCH_CHECK "]}";
 
 struct watch_run {
-    const struct cli_call *call; /* whom to ask, and the handler's words */
-    const json_t *plan;          /* what to ask for, as in `watches` of a configuration */
+    const struct cli_call *call; /* connection options and the handler's command line */
+    const json_t *plan; /* what to watch, in the format of a `watches` configuration entry */
     const struct config_watch_type *type;
-    const json_t *http; /* http_handler_config, if that is the handler */
+    const json_t *http; /* http_handler_config for an HTTP handler, otherwise NULL */
     bool shell;
-    bool steadfast; /* a handler that fails does not end the watch */
+    bool steadfast; /* Keep watching after a handler fails, and retry queries without backoff. */
 };
 
 static const char *plan_text(const json_t *plan, const char *name)
@@ -72,7 +74,8 @@ static void watch_put_param(struct buffer *out, const char *name, const json_t *
     }
 }
 
-/* Path and query, to which more parameters may be added. */
+/* Appends the request path and query for the plan. The result ends in '?' or '&', so that the
+ * caller can append another parameter. */
 static void watch_put_path(struct buffer *out, const json_t *plan,
                            const struct config_watch_type *type)
 {
@@ -100,10 +103,11 @@ static void watch_put_path(struct buffer *out, const json_t *plan,
     }
 }
 
-/* --- the result --- */
+/* --- formatting the result --- */
 
-/* Writes `value` with all members that `shape` has, in its order; a member that is no object there
- * is written as it is. NULL: there is no shape. */
+/* Appends `value` as JSON, following the template `shape`. If the template is an object, the output
+ * has exactly its members in its order, and missing members take the template's values. If `shape`
+ * is NULL, the value is written unchanged. */
 static void watch_put(struct buffer *out, json_t *shape, json_t *value)
 {
     json_t *from = json_is_object(shape) ? shape : value;
@@ -134,7 +138,7 @@ static void watch_put(struct buffer *out, json_t *shape, json_t *value)
         buffer_append_char(out, ']');
         break;
     case JSON_STRING:
-        if (json_is_integer(shape)) { /* cli_fetch_next makes texts of large numbers. */
+        if (json_is_integer(shape)) { /* cli_fetch_next() has converted Flags to a string. */
             buffer_append_text(out, json_string_value(value));
             break;
         }
@@ -156,7 +160,8 @@ static void watch_put(struct buffer *out, json_t *shape, json_t *value)
     }
 }
 
-/* The answer as Consul's program tells it: one entry for a key, null for what is missing. */
+/* Appends the result as Consul's CLI prints it. A key watch yields a single entry instead of an
+ * array, and a missing key or prefix yields null. */
 static void watch_put_result(struct buffer *out, const struct config_watch_type *type,
                              json_t *answer)
 {
@@ -174,7 +179,8 @@ static void watch_put_result(struct buffer *out, const struct config_watch_type 
     json_decref(shapes);
 }
 
-/* Leaves the events behind the one with the id `seen`, which becomes that of the newest. */
+/* Removes all events up to and including the one whose ID is `seen`, and sets `seen` to the ID of
+ * the newest event. */
 static void watch_keep_new_events(json_t *events, char seen[UUID_TEXT_BYTES + 1])
 {
     size_t old = json_array_size(events);
@@ -189,16 +195,17 @@ static void watch_keep_new_events(json_t *events, char seen[UUID_TEXT_BYTES + 1]
     }
 }
 
-/* --- the handler --- */
+/* --- running the handler --- */
 
-/* A signal ends the watch, and the handler with it. */
+/* Exits on a signal. A running handler then receives SIGTERM (see cli_child_start). */
 static void watch_on_signal(int number)
 {
     (void)number;
-    _exit(0); /* as Consul's program: what was printed is out */
+    _exit(0); /* Consul's CLI also exits with status 0. */
 }
 
-/* Runs the handler with the result on its standard input. Returns 0, or 1 after it has said why. */
+/* Runs the handler with the result on its standard input. Returns 0 on success. On failure, prints
+ * an error and returns 1. */
 static int watch_execute(const struct watch_run *run, const struct buffer *result, uint64_t index)
 {
     FILE *file = tmpfile();
@@ -219,7 +226,7 @@ static int watch_execute(const struct watch_run *run, const struct buffer *resul
                                     .variable = number};
     const pid_t pid = cli_child_start(&child);
 
-    (void)fclose(file); /* The child has it. */
+    (void)fclose(file); /* The child has its own descriptor for the file. */
     if (pid < 0) {
         return cli_fail("Error executing handler: %s", strerror(errno));
     }
@@ -236,7 +243,8 @@ static void watch_on_posted(void *context, enum probe_status status, struct slic
                           : cli_fail("Error calling handler: %.*s", (int)output.size, output.data);
 }
 
-/* The same for an HTTP handler. */
+/* Sends the result to an HTTP handler. Returns 0 on success. On failure, prints an error and
+ * returns 1. */
 static int watch_post(const json_t *http, const struct buffer *result, uint64_t index)
 {
     json_t *header = json_pack("{s:[s], s:[o]}", "Content-Type", "application/json",
@@ -254,12 +262,14 @@ static int watch_post(const json_t *http, const struct buffer *result, uint64_t 
     int64_t ns;
     int status = 1;
 
-    (void)json_object_update(header, json_object_get(http, "header")); /* There may be none. */
+    /* The plan may have no headers. */
+    (void)json_object_update(header, json_object_get(http, "header"));
     if (duration_parse(slice_from_text(plan_text(http, "timeout")), &ns, NULL)) {
         spec.timeout_ms = (uint64_t)ns / 1000000;
     }
     if (slice_starts_with(spec.http, SLICE_LITERAL("https"))) {
-        (void)tls_context_new(&(struct tls_options){0}, &spec.tls, NULL); /* The probe tells. */
+        /* If this fails, the probe reports an error. */
+        (void)tls_context_new(&(struct tls_options){0}, &spec.tls, NULL);
     }
     uv_update_time(uv_default_loop());
     if (probe_start(uv_default_loop(), &spec, watch_on_posted, &status) != NULL) {
@@ -271,10 +281,10 @@ static int watch_post(const json_t *http, const struct buffer *result, uint64_t 
     return status;
 }
 
-/* --- the watch --- */
+/* --- the watch loop --- */
 
-/* The answer after `*index`, which it moves on. Returns owned. `once`: NULL after a failure; else
- * it asks until there is one. */
+/* Runs a blocking query on `*index` and updates `*index`. The caller owns the result. If `once` is
+ * true, a failure returns NULL. Otherwise the query is retried until it succeeds. */
 static json_t *watch_fetch(const struct watch_run *run, bool once, uint64_t *index)
 {
     struct errmsg err = {"out of memory"};
@@ -291,7 +301,8 @@ static json_t *watch_fetch(const struct watch_run *run, bool once, uint64_t *ind
         (void)cli_fail("consul.watch: Watch errored: type=%s error=\"%s\" retry=%us",
                        run->type->name, err.text, wait_s);
         (void)sleep(wait_s);
-        /* An agent's watch may be what follows a failover: it must not sleep through one. */
+        /* A watch that an agent runs does not back off. Its handler may react to failovers, and a
+         * long delay could make it miss one. */
         wait_s = run->steadfast                   ? wait_s
                  : 2 * wait_s < WATCH_RETRY_S_MAX ? 2 * wait_s
                                                   : WATCH_RETRY_S_MAX;
@@ -304,7 +315,8 @@ static json_t *watch_fetch(const struct watch_run *run, bool once, uint64_t *ind
     return answer;
 }
 
-/* Prints the first result, or goes on from change to change. */
+/* Without a handler, prints the first result and returns. Otherwise runs the handler for the first
+ * result and for every change. Returns the exit status. */
 static int watch_follow(const struct watch_run *run)
 {
     const bool once = run->call->argc == 0 && run->http == NULL;
@@ -347,8 +359,9 @@ static int watch_follow(const struct watch_run *run)
     return status;
 }
 
-/* -plan: the input has {"plan": one of `watches`, "options": those that name the agent, "parent":
- * its process id}. The process ends with that one. */
+/* Implements -plan, which an agent uses to run a configured watch. Standard input holds a JSON
+ * object with "plan" (one entry of `watches`), "options" (the connection options) and "parent" (the
+ * agent's process ID). This process exits when the agent does. */
 static int watch_for_agent(const struct cli_call *outer)
 {
     json_t *input = json_loadf(stdin, 0, NULL);
@@ -363,7 +376,7 @@ static int watch_for_agent(const struct cli_call *outer)
     (void)prctl(PR_SET_NAME, "proconsul-watch");
     (void)prctl(PR_SET_DUMPABLE, 0);
     closefrom(STDERR_FILENO + 1);
-    (void)dup2(STDERR_FILENO, STDOUT_FILENO); /* The agent reads one. */
+    (void)dup2(STDERR_FILENO, STDOUT_FILENO); /* The agent reads only this process's stderr. */
     (void)setvbuf(stderr, NULL, _IOLBF, 0);
     call.own_agent = true;
     (void)json_array_append_new(words, json_sprintf("-token=%s", plan_text(plan, "token")));
@@ -416,7 +429,7 @@ int cli_watch(const struct cli_call *call)
         "passingonly", passing == NULL ? NULL : json_boolean(cli_option_on(call, "passingonly")));
 
     for (size_t i = 0; i < sizeof(parameters) / sizeof(parameters[0]); i++) {
-        /* It fails for those that are not given. */
+        /* This call fails harmlessly for options that were not given. */
         (void)json_object_set_new(plan, parameters[i],
                                   json_string_nocheck(cli_option_text(call, parameters[i])));
     }

@@ -1,5 +1,7 @@
-/* One pass over the journal finds the subject's own entries, and notes as clues all entries about
- * members, checks and leaders. Each own entry is then matched with the clues around it. */
+/* Builds an explanation from the journal. A single scan collects two lists. "Events" are the
+ * entries about the requested key, node or service. "Clues" are all entries that involve no
+ * session, such as changes of members, checks and leaders. Each event is then matched with the
+ * clues around it to find its cause. */
 
 #include <stdlib.h>
 
@@ -12,11 +14,12 @@
 enum {
     STEP_ENTRIES = 4096,
     STEP_EVENTS = 16,
-    CLUES_REACH = 4096, /* looked at on each side of an entry */
+    CLUES_REACH = 4096, /* number of clues examined before and after each event */
     FLAPPING_MS = 10 * 60 * 1000,
     RECENT_MS = 2 * 60 * 1000,
-    VERDICT_MS = 30 * 1000, /* The servers may call a node failed only after its session expired. */
-    SLACK_MS = 3000,        /* between what two clocks say of one moment */
+    /* A node may be marked failed up to this long after its session expired. */
+    VERDICT_MS = 30 * 1000,
+    SLACK_MS = 3000, /* tolerated difference between the clocks of two machines */
 };
 
 struct clue {
@@ -28,19 +31,19 @@ struct clue {
 
 struct event {
     uint64_t id, time_ms;
-    size_t clues; /* that come before it */
+    size_t clues; /* number of clues collected up to this event */
 };
 
 struct inquiry {
     struct store_txn *txn;
     struct explain_question question;
-    uint64_t after, index;                   /* the last id that was read, and the highest index */
-    struct buffer answer;                    /* empty until all were read */
-    size_t told;                             /* events in it */
-    struct buffer clues;                     /* an array of struct clue */
-    struct event events[EXPLAIN_EVENTS_MAX]; /* a ring, until it is sorted */
-    size_t count;                            /* of all that were found */
-    uint64_t begins_ms;                      /* the journal */
+    uint64_t after, index; /* ID of the last entry scanned; highest Raft index seen */
+    struct buffer answer;  /* the JSON result; empty until the scan is complete */
+    size_t told;           /* number of events processed for `answer` so far */
+    struct buffer clues;   /* array of struct clue */
+    struct event events[EXPLAIN_EVENTS_MAX]; /* ring buffer during the scan, sorted afterwards */
+    size_t count;       /* number of events found; capped at EXPLAIN_EVENTS_MAX after the scan */
+    uint64_t begins_ms; /* time of the oldest journal entry */
 };
 
 static void put_time(struct buffer *out, const char *name, uint64_t ms)
@@ -78,7 +81,7 @@ bool explain_is_about(const struct journal_entry *entry, enum journal_field fiel
                                                                      journal_cut(name));
 }
 
-/* --- collecting --- */
+/* --- collecting events and clues --- */
 
 static bool is_of_member(enum journal_kind kind)
 {
@@ -100,7 +103,10 @@ static bool node_runs(struct store_txn *txn, struct slice node, struct slice nam
     return runs;
 }
 
-/* What befalls the cluster, or a service's nodes, counts once the subject is there. */
+/* Returns true if the entry is an event of this explanation. Besides the entries about the target
+ * itself, this includes restores, elections, and either membership changes of a service's nodes or
+ * muted senders. Membership changes, and elections that followed no known loss of a leader, count
+ * only after the first event. */
 static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_entry *entry)
 {
     const struct explain_question *question = &inquiry->question;
@@ -120,7 +126,8 @@ static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_en
                : entry->kind == JOURNAL_SENDER_MUTED;
 }
 
-/* Reads on. STORE_ENOTFOUND: that was all. */
+/* Scans up to STEP_ENTRIES more journal entries. Returns STORE_ENOTFOUND when the scan is
+ * complete. */
 static int inquiry_collect(struct inquiry *inquiry)
 {
     struct journal_scan scan;
@@ -162,7 +169,8 @@ static int inquiry_collect(struct inquiry *inquiry)
     return inquiry->clues.failed ? STORE_ENOMEM : rc;
 }
 
-/* Zeros for the id 0. */
+/* Returns the entry with this ID, or a zeroed entry if the ID is 0, the entry does not exist, or
+ * the caller may not read it. */
 static struct journal_entry inquiry_get(const struct inquiry *inquiry, uint64_t id)
 {
     struct journal_entry entry;
@@ -173,21 +181,22 @@ static struct journal_entry inquiry_get(const struct inquiry *inquiry, uint64_t 
                : (struct journal_entry){0};
 }
 
-/* --- what belongs together --- */
+/* --- matching events with clues --- */
 
-/* The ids of what struct explain_case holds. */
+/* The journal IDs of the related entries. The fields correspond to those of struct explain_case. */
 struct matches {
     uint64_t member, back, pause, stop, check, election, missed;
     struct slice check_id;
     unsigned flaps;
 };
 
-/* For each clue about the entry's node, oldest first. */
+/* Updates `found` with one clue about the entry's node. Clues must be passed oldest first. */
 static void match_node(struct matches *found, const struct journal_entry *entry,
                        const struct clue *clue)
 {
     const bool before = clue->id <= entry->id;
-    /* What was over before the last renewal did no harm. */
+    /* A clue from before the last renewal cannot explain why the session ended. If the entry has no
+     * renewal time, clues older than VERDICT_MS are treated the same way. */
     const bool over =
         before && (entry->since_ms != 0 ? clue->time_ms < entry->since_ms
                                         : clue->time_ms + VERDICT_MS < entry->time_ms);
@@ -265,9 +274,10 @@ static void inquiry_put_event(const struct inquiry *inquiry, const struct event 
     buffer_append_char(out, '}');
 }
 
-/* --- who held the lock --- */
+/* --- lock holders over time --- */
 
-/* `holder` NULL: nobody did. A time of 0 is not known; `open`: it lasts. */
+/* Appends one span, which is a period with a single holder. `holder` is NULL if the lock was free.
+ * A time of 0 means unknown. `open` is true if the span has not ended yet. */
 static void inquiry_put_span(const struct inquiry *inquiry, const struct journal_entry *holder,
                              uint64_t from_ms, uint64_t to_ms, bool open, struct buffer *out)
 {
@@ -290,8 +300,9 @@ static void inquiry_put_span(const struct inquiry *inquiry, const struct journal
     buffer_append_char(out, '}');
 }
 
-/* The time from the entry `last` to the entry `next`. Where they do not fit each other, the journal
- * has missed a change, and nothing is claimed of its time. */
+/* Appends the span between the lock entries `last` and `next`. If the two are inconsistent (for
+ * example, two acquisitions in a row), the journal has missed a change, and the time of that change
+ * is reported as unknown. */
 static void inquiry_put_between(const struct inquiry *inquiry, const struct journal_entry *last,
                                 const struct journal_entry *next, bool open, struct buffer *out)
 {
@@ -311,7 +322,7 @@ static void inquiry_put_between(const struct inquiry *inquiry, const struct jour
 static void inquiry_put_spans(const struct inquiry *inquiry, struct buffer *out)
 {
     const struct explain_question *question = &inquiry->question;
-    /* The present ends the last span, as the next entry would. */
+    /* `now` is a synthetic entry for the current state of the lock. It closes the last span. */
     struct journal_entry last = {0},
                          now = {.kind = JOURNAL_LOCK_ACQUIRED, .time_ms = question->now_ms};
     char id[UUID_TEXT_BYTES + 1];
@@ -339,7 +350,7 @@ static void inquiry_put_spans(const struct inquiry *inquiry, struct buffer *out)
     inquiry_put_between(inquiry, &last, &now, true, out);
 }
 
-/* --- the answer --- */
+/* --- building the response --- */
 
 static int compare_ids(const void *left, const void *right)
 {
@@ -348,7 +359,8 @@ static int compare_ids(const void *left, const void *right)
     return (a->id > b->id) - (a->id < b->id);
 }
 
-/* What a server saw while there was no leader was written later than it happened. */
+/* Orders events by time. This can differ from ID order, because an event that a server observed
+ * without a leader is written to the journal only after the next election. */
 static int compare_times(const void *left, const void *right)
 {
     const struct event *a = left, *b = right;
@@ -356,7 +368,7 @@ static int compare_times(const void *left, const void *right)
     return a->time_ms == b->time_ms ? compare_ids(a, b) : a->time_ms > b->time_ms ? 1 : -1;
 }
 
-/* All but the events. */
+/* Appends the part of the response that precedes the events, and sorts the events by time. */
 static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
 {
     const struct explain_question *question = &inquiry->question;

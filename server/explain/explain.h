@@ -1,34 +1,42 @@
 #ifndef SERVER_EXPLAIN_EXPLAIN_H
 #define SERVER_EXPLAIN_EXPLAIN_H
 
-/* Reads the journal for somebody who was woken up: the history of one key, node or service, and for
- * each change its cause in plain words, the evidence, and what to do
- * (docs/how-to/explain-failover.md). The command line and the page both show this. Pure. */
+/* Turns the journal into the history of one key, node or service. Each change comes with its cause,
+ * the evidence, and a recommended action (docs/how-to/explain-failover.md). Both `proconsul
+ * explain` and the web UI display the result. This module only reads the store and performs no
+ * other I/O. */
 
 #include "server/state/journal.h"
 
-enum { EXPLAIN_EVENTS_MAX = 200 }; /* of one explanation: the latest */
+enum { EXPLAIN_EVENTS_MAX = 200 }; /* events in one explanation; older events are omitted */
 
 struct explain_question {
-    enum journal_field subject; /* JOURNAL_KEY, JOURNAL_NODE or JOURNAL_SERVICE */
+    enum journal_field subject; /* type of `name`: JOURNAL_KEY, JOURNAL_NODE or JOURNAL_SERVICE */
     struct slice name;
-    const struct caller *caller;   /* nothing is told, or concluded from, what it may not read */
-    uint64_t since_ms, now_ms;     /* since 1970 */
-    enum caller_access key_access; /* that it needs for keys which it has not named */
-    bool known_leader;             /* passed on: without one the journal may be behind */
+    /* Entries that this caller may not read are neither shown nor used as evidence. */
+    const struct caller *caller;
+    uint64_t since_ms, now_ms; /* start of the time range and current time, in Unix milliseconds */
+    enum caller_access key_access; /* access that the caller needs to see keys other than `name` */
+    /* reported as KnownLeader; without a leader the journal may be out of date */
+    bool known_leader;
 };
 
-/* Copies the question, but borrows what that points to. Returns owned; NULL: no memory. */
+/* Starts an explanation. Copies `question`, but borrows its name and caller, which must outlive the
+ * result. Returns an object to free with explain_free(), or NULL if out of memory. */
 struct inquiry *explain_begin(const struct explain_question *question);
-/* Works for about a millisecond, with the same transaction each time. The last step appends the
- * answer as JSON, sets `*index` to the journal's, and sets `*done`. Returns 0 or a store error. */
+/* Does about a millisecond of work on the explanation. Call it repeatedly with the same transaction
+ * until it sets `*done`. The last call appends the JSON result to `out` and sets `*index` to the
+ * highest Raft index among the entries used. Returns 0 or a store error. */
 int explain_step(struct inquiry *inquiry, struct store_txn *txn, struct buffer *out,
                  uint64_t *index, bool *done);
+/* Frees the result of explain_begin(). `inquiry` must not be NULL. */
 void explain_free(void *inquiry);
 
-/* Appends the entry as a JSON object. */
+/* Appends the entry to `out` as a JSON object, omitting empty fields. Sets `out->failed` if out of
+ * memory. */
 void explain_put_entry(struct buffer *out, const struct journal_entry *entry);
-/* Whether the field of the entry is this name: keys compare exactly, other names without case. */
+/* Returns true if the given field of the entry equals `name`, truncated as the journal truncates
+ * it. Keys are compared exactly, and other names case-insensitively. */
 bool explain_is_about(const struct journal_entry *entry, enum journal_field field,
                       struct slice name);
 

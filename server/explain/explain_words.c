@@ -1,8 +1,12 @@
-/* The verdict on an entry, and its sentences.
+/* Determines the cause of a journal entry and describes it in English.
  *
- * In a sentence {Node} stands for that field of the entry, {Holder} for its session, {Span} for the
- * time from its Since on, and {When} for how long before or after the explained entry it was. A
- * part in [brackets] is left out if a field in it is empty. */
+ * The sentences are templates with these placeholders:
+ * - {Node}, {Key} and other field names insert that field of the entry.
+ * - {Holder} inserts the session's name or ID.
+ * - {Span} inserts the duration from the entry's Since to its Time.
+ * - {When} inserts how long before or after the explained entry this entry occurred.
+ *
+ * Text in [brackets] is omitted if any placeholder in it is empty. */
 
 #include <assert.h>
 
@@ -12,7 +16,7 @@
 enum { FLAPS_MIN = 4, OUTAGE_S = 3 };
 
 struct verdict {
-    const char *name; /* NULL: that of the journal's cause */
+    const char *name; /* value of the Cause field; NULL to use the name of the journal's cause */
     const char *reason;
     const char *advice;
 };
@@ -82,7 +86,7 @@ static const struct verdict causes[JOURNAL_CAUSES] = {
                          "release any locks."},
 };
 
-/* What only the entries around one tell. */
+/* The following causes are not recorded in the journal. They are inferred from related entries. */
 static const struct verdict paused = {
     "machine-paused", "the machine {Node} was paused",
     "Find out what paused the machine. Common causes are a migration or snapshot of the virtual "
@@ -113,9 +117,9 @@ static const struct verdict outage = {
     "quorum is lost, but Patroni demotes the primary after retry_timeout unless failsafe_mode is "
     "on."};
 
-/* --- sentences --- */
+/* --- expanding templates --- */
 
-/* False: the field is empty. */
+/* Appends the value of the placeholder `name`. Returns false if the value is empty. */
 static bool say_field(struct buffer *out, struct slice name, const struct journal_entry *entry,
                       uint64_t at_ms)
 {
@@ -162,7 +166,8 @@ static void say(struct buffer *out, const char *sentence, const struct journal_e
     }
 }
 
-/* Adds a sentence to the list, unless the entry was not found, or nothing is left of it. */
+/* Expands the template for `entry` and appends it to the open JSON array. Appends nothing if the
+ * entry was not found or the expansion is empty. */
 static void put_line(struct buffer *out, const struct explain_case *found,
                      const struct journal_entry *entry, const char *sentence)
 {
@@ -178,14 +183,14 @@ static void put_line(struct buffer *out, const struct explain_case *found,
     buffer_deinit(&line);
 }
 
-/* --- judging --- */
+/* --- determining the cause --- */
 
 static bool is_outage(const struct journal_entry *entry)
 {
     return entry->since_ms != 0 && explain_seconds(entry->since_ms, entry->time_ms) >= OUTAGE_S;
 }
 
-/* Whether the entry tells of a node's silence, and not why that was. */
+/* Returns true if the entry records that a node or client stopped responding, but not why. */
 static bool is_of_silence(const struct explain_case *found)
 {
     const struct journal_entry *entry = &found->entry;
@@ -225,7 +230,8 @@ static const struct verdict *judge(const struct explain_case *found)
                : server                                  ? &server_gone
                                                          : &unreachable;
     }
-    /* An agent that has reported a check since the last renewal was alive, and reached a server. */
+    /* If the agent reported a check after the last renewal, it was running and could reach a
+     * server. The client itself must therefore have stopped renewing. */
     return found->check.id != 0 && entry->cause == JOURNAL_TTL_EXPIRED ? &silent
                                                                        : &causes[entry->cause];
 }

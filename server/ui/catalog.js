@@ -1,4 +1,4 @@
-// Services and nodes, with their checks.
+// The Services and Nodes pages, including health checks.
 
 import { story } from './locks.js';
 import { card, escapePath, groupBy, h, link, settings, state, table } from './parts.js';
@@ -20,7 +20,7 @@ export const checkTable = checks => table(['Node', 'Check', 'Status', 'Output'],
 export function services(view) {
   view.search();
   view.live(['catalog/services', 'health/state/any'], (tags, all) => {
-    // The checks of a failed node keep their last status, but its instances are out all the same.
+    // Service checks on a failed node keep their last status. Show them as critical, because DNS excludes those instances.
     const failed = new Set((all ?? []).filter(check => !check.ServiceID && check.Status === 'critical').map(check => check.Node));
     const checks = groupBy((all ?? []).map(check => failed.has(check.Node) ? { ...check, Status: 'critical' } : check), check => check.ServiceName);
     const names = Object.keys(tags ?? {}).sort((a, b) => rank(checks.get(a)) - rank(checks.get(b)));

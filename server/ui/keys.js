@@ -1,4 +1,4 @@
-// Keys, their editor, and the sessions that hold them.
+// The Keys and Sessions pages, including the value editor.
 
 import { HELD } from './locks.js';
 import { ask, card, clock, escapePath, groupBy, h, holderOf, link, table, textOf } from './parts.js';
@@ -24,7 +24,7 @@ export function key(view) {
   const outcome = h('p', { role: 'status' });
   const buttons = h('div.tools', { hidden: '' },
     h('button', { onclick: save }, 'Save'), h('button', { onclick: () => load(latest) }, 'Discard changes'), h('button', { onclick: remove }, 'Delete'));
-  let base, latest; // the entry that the editor began with, and the newest
+  let base, latest; // the entry that was loaded into the editor, and the newest entry from the server
   let loaded = '';
   let writable = false;
 
@@ -33,10 +33,10 @@ export function key(view) {
     base = entry;
     editor.value = text ?? entry.Value;
     loaded = editor.value;
-    editor.readOnly = !writable || loaded !== text; // A text field would change such a value.
+    editor.readOnly = !writable || loaded !== text; // A textarea would corrupt binary data or carriage returns.
   }
 
-  /** Each write names the index that the editor began with, so it overwrites nobody else's. */
+  /** Shows the outcome of a write. Every write uses check-and-set with the index of `base`, so it cannot overwrite a concurrent change. */
   async function write(done, request) {
     outcome.textContent = await request.then(answer => answer.data, error => error.status === 409 ? false : error).then(result => {
       if (result instanceof Error) return `The request failed: ${result.message}`;
@@ -54,7 +54,7 @@ export function key(view) {
     }
   }
 
-  // A transaction, because the journal takes a DELETE with ?cas for a holder that steps down.
+  // Use a transaction, because the journal would interpret DELETE with ?cas as the lock holder stepping down.
   function remove() {
     if (confirm(latest.Session ? `${view.name} is a lock. Deleting it may demote a primary. Delete it?` : `Delete ${view.name}?`)) {
       write('Deleted.', ask('txn', { method: 'PUT', body: JSON.stringify([{ KV: { Verb: 'delete-cas', Key: view.name, Index: base.ModifyIndex } }]) }));

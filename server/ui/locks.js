@@ -1,12 +1,12 @@
-// Locks over time: a band for each, and for one of them the whole story.
+// The Locks pages: a timeline ("band") for every lock, and the full history of a single lock.
 
 import { card, clock, escapePath, groupBy, h, holderOf, href, link, now, state, table, textOf } from './parts.js';
 
-const COLOURS = ['#1f66c1', '#0b7a62', '#8447b8', '#a85a00', '#4d6a16', '#b03a78', '#46607a']; // No red: that is for gaps.
+const COLOURS = ['#1f66c1', '#0b7a62', '#8447b8', '#a85a00', '#4d6a16', '#b03a78', '#46607a']; // Red is reserved for periods without a holder.
 const RANGES = { '15m': 0.25, '1h': 1, '6h': 6, '24h': 24, '168h': 168, '720h': 720 };
-const BAND_PARTS = 200; // the latest
+const BAND_PARTS = 200; // A band shows at most this many of the latest spans and markers.
 
-/** The keys that sessions hold, and the sessions. */
+/** The API paths that list the locked keys and the sessions. */
 export const HELD = ['internal/ui/locks', 'session/list'];
 
 const rangeOf = (view, otherwise) => Object.hasOwn(RANGES, view.query.get('since')) ? view.query.get('since') : otherwise;
@@ -19,14 +19,14 @@ function rangeChoice(view, range) {
     h('option', { value, selected: value === range }, 'Last ' + (hours > 24 ? `${hours / 24} days` : value))));
 }
 
-/** Where the bands begin: shortly before the first change in the range, so that a young history fills them. */
+/** Returns the start time of the bands. They start shortly before the first change in the range, so that a short history fills the width. */
 function startOf(range, times) {
   const start = now() - RANGES[range] * 3600000;
   const first = times.reduce((least, time) => Math.min(least, Date.parse(time)), now());
   return times.length ? Math.max(start, first - (now() - first) / 20 - 1000) : start;
 }
 
-/** `spans` as /v1/operator/explain has them; `marks`: entries of the journal, each with a Summary. */
+/** Draws a lock's timeline. `spans` has the format of /v1/operator/explain. `marks` holds journal entries, each with an added Summary. */
 function band(key, spans, marks, start, range) {
   const end = now();
   const percent = time => Math.min(100, Math.max(0, 100 * (Date.parse(time) - start) / (end - start)));
@@ -52,7 +52,7 @@ function memberData(entry) {
   }
 }
 
-/** Patroni keeps a key for each member of a cluster beside the key "leader". */
+/** Maps a Patroni member key (CLUSTER/members/NAME) to its leader key (CLUSTER/leader). Other keys are returned unchanged. */
 const leaderKeyOf = key => key.replace(/\/members\/[^/]+$/, '/leader');
 
 function members(key, held = []) {
@@ -68,7 +68,7 @@ const heldBy = span => h('p', span?.Current && span.Holder
   ? [state('passing', 'Held'), ' by ', link('sessions', span.Session, span.Holder), span.Node && [' on ', link('nodes', span.Node)]]
   : state('warning', 'Not held'));
 
-/** The spans between the entries of one key, up to its present holder. */
+/** Converts the journal entries of one key into spans. `session` is the current holder, if there is one. */
 function spansOf(entries, session) {
   const present = { Kind: session ? 'lock-released' : 'lock-acquired', Session: session?.ID, SessionName: session && holderOf(session), Node: session?.Node };
   return [...entries, present].map((next, at) => ({
@@ -106,7 +106,7 @@ export function locks(view) {
   view.tick();
 }
 
-/** The events of an explanation, the newest first. */
+/** Draws the events of an explanation, newest first. */
 export function story(view, answer) {
   const address = id => `${location.hash.split('?')[0]}?${new URLSearchParams({ ...Object.fromEntries(view.query), at: id })}`;
   const draw = event => h(event.Entry.Kind === 'lock-lost' ? 'article.event.lost' : 'article.event',

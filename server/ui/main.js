@@ -1,4 +1,4 @@
-// Which view an address leads to, the token, and the first view: what is wrong now.
+// Entry point of the web UI: URL routing, the ACL token form, and the Overview page.
 
 import { checkTable, node, nodes, service, services } from './catalog.js';
 import { key, keys, session, sessions } from './keys.js';
@@ -6,11 +6,11 @@ import { lock, locks } from './locks.js';
 import { View, card, clock, count, h, href, link, settings, state, table } from './parts.js';
 
 const SLOW_SYNC_US = 50000;
-const BEHIND_ENTRIES = 100000; // more than are written between two reports of a server
+const BEHIND_ENTRIES = 100000; // A smaller lag may only mean that a server's status report is slightly old.
 
 const size = bytes => bytes >= 2 ** 30 ? `${(bytes / 2 ** 30).toFixed(1)} GiB` : `${(bytes / 2 ** 20).toFixed(1)} MiB`;
 
-/** Each: how bad it is, what is wrong, what to do. */
+/** Yields [severity, description, advice] for each problem that the cluster has now. */
 function* problems(servers, failing) {
   const heard = servers.filter(server => server.Heard);
   const newest = Math.max(...heard.map(server => server.AppliedIndex));
@@ -52,7 +52,7 @@ function overview(view) {
   });
 }
 
-// For each tab: the view of all, and the view of one.
+// Maps each tab to its list view and its detail view.
 const TABS = new Map(Object.entries({
   overview: [overview, overview], locks: [locks, lock], services: [services, service], nodes: [nodes, node], keys: [keys, key], sessions: [sessions, session],
 }));
@@ -62,7 +62,7 @@ let view;
 function route(event) {
   const [, asked, path = '', query] = location.hash.match(/^#\/(\w+)\/?([^?]*)\??(.*)/) ?? [];
   const tab = TABS.has(asked) ? asked : 'overview';
-  const name = new URLSearchParams('name=' + path.replace(/[+&]/g, encodeURIComponent)).get('name'); // Never throws.
+  const name = new URLSearchParams('name=' + path.replace(/[+&]/g, encodeURIComponent)).get('name'); // Unlike decodeURIComponent, this never throws.
   const title = name || tab[0].toUpperCase() + tab.slice(1);
   for (const a of document.querySelectorAll('nav a')) a.ariaCurrent = a.hash === '#/' + tab ? 'page' : null;
   document.title = `${title} · Proconsul`;
@@ -71,7 +71,7 @@ function route(event) {
   if (event) main.focus();
   view?.close();
   view = new View(main, name, new URLSearchParams(query));
-  // A browser resolves dots in a path, so a link could make it send the token to another endpoint.
+  // Browsers resolve "." and ".." in a URL path, so a crafted link could send the token to another endpoint.
   if (/(^|\/)\.\.?(\/|$)/.test(name)) main.append(card(null, 'A browser cannot request a name with a “.” or “..” path segment. Use the command line instead.'));
   else TABS.get(tab)[name ? 1 : 0](view);
 }

@@ -1,14 +1,14 @@
-// What the views are made of: elements, requests, and queries that stay up to date.
-// A stranger's text only ever becomes a text node; the content policy forbids all else.
+// Building blocks for the views: DOM helpers, API requests, and live queries.
+// Untrusted text is never parsed as HTML. The Content-Security-Policy enforces this.
 
-const ROWS = 100; // shown at a time
-const PAUSE_MS = 500; // between two answers of one query
+const ROWS = 100; // rows shown initially, and added by "Show more"
+const PAUSE_MS = 500; // minimum delay between two requests of a live query
 
 export const settings = await (await fetch('settings.json')).json();
 
 // --- elements ---
 
-/** h('a.lost', {href}, 'text', ...): children may be lists; null, undefined and false are left out. */
+/** Creates an element, as in h('a.lost', {href}, 'text'). Arrays of children are flattened, and null, undefined and false are skipped. */
 export function h(selector, ...children) {
   const [tag, ...classes] = selector.split('.');
   const element = document.createElement(tag);
@@ -24,7 +24,7 @@ export function h(selector, ...children) {
   return element;
 }
 
-/** Makes the children of `old` like those of `fresh`. What is the same stays, and so do focus and selection. */
+/** Updates the children of `old` to match those of `fresh`. Unchanged nodes are kept, which preserves focus and selection. */
 function patch(old, fresh) {
   const wanted = [...fresh.childNodes];
   while (old.childNodes.length > wanted.length) old.lastChild.remove();
@@ -48,7 +48,7 @@ export const href = (view, name, query) => `#/${view}/${escapePath(name)}${query
 export const link = (view, name, text = name) => h('a', { href: href(view, name) }, text);
 export const card = (title, ...children) => h('section', title && h('h2', title), children);
 export const state = (status, text = status) => h('span.state.' + (['passing', 'critical'].includes(status) ? status : 'warning'), text);
-export const clock = time => h('time', new Date(time).toLocaleString('sv')); // Swedish dates are ISO 8601.
+export const clock = time => h('time', new Date(time).toLocaleString('sv')); // The Swedish locale formats dates as in ISO 8601.
 export const count = (number, noun) => `${number.toLocaleString('en')} ${noun}${number === 1 ? '' : 's'}`;
 export const holderOf = session => session.Name || session.ID;
 
@@ -68,7 +68,7 @@ export function groupBy(items, keyOf) {
   return groups;
 }
 
-/** The value of a key; null if it is no text. */
+/** Returns the value of a KV entry as a string, or null if it is not valid UTF-8. */
 export function textOf(entry) {
   try {
     const bytes = Uint8Array.from(atob(entry.Value ?? ''), letter => letter.charCodeAt(0));
@@ -81,10 +81,10 @@ export function textOf(entry) {
 // --- requests ---
 
 let skewMs = 0;
-/** The time by the servers' clock, which the journal has. */
+/** Returns the current time corrected for clock skew, so that it can be compared with journal timestamps. */
 export const now = () => Date.now() + skewMs;
 
-/** Asks /v1/`path`. What is not found is an empty list; other failures are thrown. */
+/** Requests /v1/`path`. A 404 response yields an empty array as `data`. Any other failure throws. */
 export async function ask(path, options) {
   const token = sessionStorage.getItem('token');
   const answer = await fetch('/v1/' + path, { cache: 'no-store', headers: token ? { 'X-Consul-Token': token } : {}, ...options });
@@ -93,7 +93,7 @@ export async function ask(path, options) {
   skewMs = Math.abs(skew) > 2000 ? skew : 0;
   if (!answer.ok && answer.status !== 404) throw Object.assign(new Error(text), { status: answer.status });
   return {
-    // Flags have 64 bits, more than a number here.
+    // Parse Flags as a string, because a JavaScript number cannot hold 64 bits.
     data: answer.ok ? JSON.parse(text.replace(/"Flags":(\d+)/g, '"Flags":"$1"')) : [],
     index: answer.headers.get('X-Consul-Index'),
     leaderless: answer.headers.get('X-Consul-KnownLeader') === 'false',
@@ -102,7 +102,7 @@ export async function ask(path, options) {
 
 const sleep = ms => new Promise(done => setTimeout(done, ms));
 
-/** One view, from the link that leads to it until the next one. */
+/** The state and live queries of one page. A view lasts until the user navigates to another page. */
 export class View {
   #troubles = new Map();
   #requests = new AbortController();
@@ -114,7 +114,7 @@ export class View {
     Object.assign(this, { root, name, query });
   }
 
-  /** A browser has six connections to a host for all its tabs: a hidden one gives its own back. */
+  /** Aborts the pending requests. All tabs share six connections per host, so a hidden tab must release its connections. */
   interrupt() {
     this.#requests.abort();
     this.#requests = new AbortController();
@@ -131,14 +131,14 @@ export class View {
     if (!this.#closed && line.textContent !== text) line.textContent = text;
   }
 
-  /** Calls `take` with the answer to `source`, and again after each change. A function gives the path each time. */
+  /** Runs a blocking query in a loop and passes each response to `take`. `source` is a path, or a function that returns the next path. */
   async follow(source, take) {
     for (let index = 0; !this.#closed; await sleep(index ? PAUSE_MS : 2 * PAUSE_MS)) {
       if (document.hidden) continue;
       const path = typeof source === 'function' ? source() : source;
       const signal = AbortSignal.any([this.#requests.signal, AbortSignal.timeout(index ? 45000 : 15000)]);
       try {
-        // Stale, because the page is needed most when there is no leader.
+        // Use stale reads, because the web UI is needed most when there is no leader.
         const answer = await ask(`${path}${path.includes('?') ? '&' : '?'}stale&wait=30s&index=${index}`, { signal });
         index = answer.leaderless ? 0 : answer.index ?? 0;
         this.#report(source, answer.leaderless && 'The cluster has no leader. This page shows the last state known to one server.');
@@ -155,7 +155,7 @@ export class View {
     }
   }
 
-  /** Shows what `draw` makes of the answers to `sources`, as long as the view lasts. A refused one is null. */
+  /** Calls `draw` with the latest response of each source, and displays the result. A response that ACLs deny is passed as null. */
   live(sources, draw) {
     const place = this.root.appendChild(h('div', h('p', 'Loading…')));
     const answers = sources.map(() => undefined);
@@ -166,12 +166,12 @@ export class View {
     }));
   }
 
-  /** Draws again each second, for what shows the passing of time. */
+  /** Redraws the view every second, to keep durations and timelines current. */
   async tick() {
     for (; !this.#closed; await sleep(1000)) if (!document.hidden) this.#paint();
   }
 
-  /** Puts a choice into the address, so that a link to the view shows the same. */
+  /** Stores a setting in the URL, so that a shared link shows the same view. */
   remember(name, value) {
     this.query.set(name, value);
     history.replaceState(null, '', location.hash.split('?')[0] + '?' + this.query);
@@ -183,7 +183,7 @@ export class View {
     this.root.append(h('div.tools', h('input', { type: 'search', 'aria-label': 'Search', placeholder: 'Search (press /)', value: this.query.get('q'), oninput }), more));
   }
 
-  /** Draws the first of the items whose text has all words of the search. */
+  /** Draws the items that contain all search words, up to the row limit, with a "Show more" button if there are more. */
   found(items, textOfItem, draw) {
     const words = (this.query.get('q') ?? '').toLowerCase().split(' ');
     const all = (items ?? []).filter(item => words.every(word => textOfItem(item).toLowerCase().includes(word)));

@@ -1,4 +1,5 @@
-# Alert rules for Prometheus. They expect the settings of metrics.md: the job "proconsul", and disable_hostname.
+# Prometheus alert rules. They require the job name "proconsul" and the setting
+# telemetry.disable_hostname; see monitoring.md.
 groups:
   - name: proconsul
     rules:
@@ -7,73 +8,73 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
-          page: docs/how-to/servers.md#dead-servers
+          summary: "Prometheus cannot reach {{ $labels.instance }}."
+          page: docs/how-to/troubleshooting.md#the-agent-does-not-start-or-exits
       - alert: ProconsulNoLeader
         expr: increase(consul_raft_time_without_leader[1m]) > 5000
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} had no leader for 5 s of the last minute. Without one, Patroni demotes its primaries."
-          page: docs/how-to/servers.md#a-majority-is-lost-for-good
+          summary: "{{ $labels.instance }} had no leader for more than 5 s of the last minute. Patroni demotes its primary if this lasts."
+          page: docs/how-to/troubleshooting.md#the-cluster-has-no-leader
       - alert: ProconsulNoServerToSpare
         expr: consul_autopilot_failure_tolerance < 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "If one more server fails, the majority is lost."
-          page: docs/how-to/servers.md#adding-a-server
+          summary: "One more server failure would stop the cluster."
+          page: docs/how-to/servers.md#replace-a-server
       - alert: ProconsulServerUnhealthy
         expr: consul_autopilot_healthy == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "A server is away or behind. /v1/operator/autopilot/health says which."
-          page: docs/how-to/servers.md#what-to-look-at
+          summary: "A server is unreachable or has fallen behind. /v1/operator/autopilot/health shows which one."
+          page: docs/how-to/servers.md#check-the-cluster
       - alert: ProconsulElections
         expr: max by (job) (changes(consul_raft_term[15m])) > 3
         labels: {severity: warning}
         annotations:
-          summary: "The servers elect again and again. Look at their disks and their network."
-          page: docs/reference/metrics.md#what-to-watch
+          summary: "There were more than three elections in 15 minutes. Check the servers' disks and network."
+          page: docs/how-to/troubleshooting.md#the-leader-changes-often-or-writes-are-slow
       - alert: ProconsulMemberFailed
         expr: max by (job) (consul_members_failed) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} hosts have failed. `proconsul members -status=failed` names them."
-          page: docs/how-to/servers.md#who-is-alive
+          summary: "{{ $value }} hosts have failed. List them with `proconsul members -status=failed`."
+          page: docs/how-to/troubleshooting.md#a-host-is-shown-as-failed
       - alert: ProconsulSlowDisk
         expr: rate(consul_wal_fsync_sum[5m]) / rate(consul_wal_fsync_count[5m]) > 50
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} takes {{ $value | humanize }} ms to sync its log."
-          page: docs/reference/metrics.md#what-to-watch
+          summary: "{{ $labels.instance }} takes {{ $value | humanize }} ms to sync its log to disk."
+          page: docs/how-to/troubleshooting.md#the-leader-changes-often-or-writes-are-slow
       - alert: ProconsulDiskFilling
         expr: consul_state_disk_free_bytes < 256 * 2^20 or consul_wal_full == 1 or consul_state_full == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} runs out of space in its data_dir."
+          summary: "{{ $labels.instance }} is running out of space in its data_dir."
           page: docs/how-to/servers.md#full-disks
       - alert: ProconsulStateLarge
         expr: consul_state_bytes / consul_state_bytes_max > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has used half of limits.state_max_size."
+          summary: "The data on {{ $labels.instance }} has reached half of limits.state_max_size."
           page: docs/how-to/servers.md#full-disks
       - alert: ProconsulStaleDNS
         expr: consul_dns_staleness > 10000
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} answers DNS from an old state, and may name a former primary."
-          page: docs/reference/dns.md#how-old-an-answer-may-be
+          summary: "{{ $labels.instance }} is serving old DNS data and may return a former primary."
+          page: docs/how-to/troubleshooting.md#dns-returns-a-former-primary
       - alert: ProconsulCertificate
         expr: consul_agent_tls_faults > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has a certificate that is wrong, or ends within 30 days."
-          page: docs/how-to/security.md
+          summary: "{{ $labels.instance }} has a certificate that is invalid or expires within 30 days."
+          page: docs/how-to/security.md#a-certificate

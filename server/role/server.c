@@ -264,8 +264,8 @@ static void server_lament(const struct server *server)
                                   : "the majority is lost",
               wall_format(wall_now_ms() - server->leaderless_ms, since), voters, (int)missing.size,
               buffer_slice(&missing).data,
-              voters == 0 ? "docs/how-to/deploy.md#joining"
-                          : "docs/how-to/servers.md#a-majority-is-lost-for-good");
+              voters == 0 ? "docs/how-to/deploy.md#how-hosts-join"
+                          : "docs/how-to/troubleshooting.md#the-cluster-has-no-leader");
     buffer_deinit(&missing);
 }
 

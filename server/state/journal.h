@@ -2,7 +2,7 @@
 #define SERVER_STATE_JOURNAL_H
 
 /* The journal: what became of sessions, locks, members and checks, and why
- * (docs/how-to/explain-failover.md). It is a table of the replicated state. Pure, as catalog.h.
+ * (docs/reference/journal.md). It is a table of the replicated state. Pure, as catalog.h.
  *
  * Only a command that comes with evidence (command_encode_attested) writes to it. The evidence
  * says what the state machine cannot know: the time, the sender, a session's last renewal. */

@@ -1,5 +1,5 @@
 /* Endpoints that Consul does not have: the journal, its explanation, and the servers' vitals
- * (docs/how-to/explain-failover.md). */
+ * (docs/reference/journal.md). */
 
 #include "server/base/duration.h"
 #include "server/base/wall.h"

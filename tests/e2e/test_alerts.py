@@ -18,7 +18,7 @@ DOCS = pathlib.Path(ROOT, "docs", "how-to")
 def prometheus(cluster, folder):
     """With the page's settings, but it looks more often, and no alert waits. Gives a function that asks it."""
     (folder / "alerts.yml").write_text(re.sub(r" +for: .*\n", "", (DOCS / "alerts.yml").read_text()))
-    (folder / "prometheus.yml").write_text(blocks("reference/metrics.md")["prometheus.yml"].replace("10.0.0.", cluster.network) +
+    (folder / "prometheus.yml").write_text(blocks("how-to/monitoring.md")["prometheus.yml"].replace("10.0.0.", cluster.network) +
                                            "global: {scrape_interval: 1s, evaluation_interval: 1s}\n")
     address = cluster.network + "90:9090"
 
@@ -37,7 +37,7 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
     left = set(re.findall(r"alert: Proconsul(\w+)", (DOCS / "alerts.yml").read_text()))
     authority = Authority(tmp_path)
     authority.run("proconsul tls cert create -server -days 10")
-    cluster = shimmed(shim, 3, **json.loads(blocks("reference/metrics.md")["telemetry.json"]), **authority.files("server"), limits={"state_max_size": 100 << 20})
+    cluster = shimmed(shim, 3, **json.loads(blocks("how-to/monitoring.md")["telemetry.json"]), **authority.files("server"), limits={"state_max_size": 100 << 20})
     one, two, three = cluster.servers
 
     def firing():

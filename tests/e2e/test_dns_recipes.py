@@ -1,4 +1,4 @@
-"""The programs of docs/reference/dns.md before three servers of ours, each with the configuration that the page shows.
+"""The programs of docs/how-to/dns-forwarding.md before three servers of ours, each with the configuration that the page shows.
 
 The blocks are read out of the page; a test changes addresses and ports in them, and adds where the program listens and a
 resolver for other names that nobody runs. What validates DNSSEC does so here, too.
@@ -127,7 +127,7 @@ resolv_conf = %(folder)s/resolv.conf
 
 def blocks(name, cluster):
     """What the page shows below the program's heading, with the cluster's addresses."""
-    with open(os.path.join(ROOT, "docs", "reference", "dns.md"), encoding="utf-8") as file:
+    with open(os.path.join(ROOT, "docs", "how-to", "dns-forwarding.md"), encoding="utf-8") as file:
         part = file.read().split("\n### %s\n" % name)[1].split("\n#")[0]
     found = re.findall(r"^```\w*\n(.*?)^```", part, re.S | re.M)
     assert found and "10.0.0.1" in "".join(found) or name == "PgBouncer", name

@@ -1,11 +1,11 @@
-/* CRC-32C with the processor's instruction where it has one, else by table, eight bytes at a time
- * ("slicing by 8": Kounavis and Berry, 2005). */
+/* Computes CRC-32C with the SSE4.2 instruction if available, and otherwise with lookup tables,
+ * eight bytes at a time ("slicing by 8", Kounavis and Berry, 2005). */
 
 #include "raft/crc32c.h"
 
 #include <string.h>
 
-enum { CRC32C_POLYNOMIAL = 0x82f63b78 }; /* reflected */
+enum { CRC32C_POLYNOMIAL = 0x82f63b78 }; /* in reflected bit order */
 
 void crc32c_init(struct crc32c *crc32c)
 {

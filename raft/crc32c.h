@@ -1,8 +1,8 @@
 #ifndef RAFT_CRC32C_H
 #define RAFT_CRC32C_H
 
-/* CRC-32C (Castagnoli), as in RFC 3720 appendix B.4: what the log's records and the frames between
- * servers are checked by. */
+/* CRC-32C (Castagnoli), as specified in RFC 3720 appendix B.4. It protects log records and the
+ * frames sent between servers. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -10,12 +10,14 @@
 
 struct crc32c {
     bool hardware;
-    uint32_t table[8][256]; /* slicing by 8, for processors without the instruction */
+    uint32_t table[8][256]; /* lookup tables for processors without a CRC instruction */
 };
 
+/* Builds the tables and detects hardware support. Cannot fail and allocates nothing. */
 void crc32c_init(struct crc32c *crc32c);
 
-/* Continues from `crc`; 0 begins. Borrows `data`. */
+/* Returns the checksum `crc` extended by `size` bytes of `data`. Pass 0 as `crc` to start a new
+ * checksum. Borrows `data`. Cannot fail. */
 uint32_t crc32c_update(const struct crc32c *crc32c, uint32_t crc, const void *data, size_t size);
 
 #endif

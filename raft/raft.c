@@ -1,4 +1,4 @@
-/* The core's life, its step, and what all parts of it share: the stored state and the update. */
+/* Creates the Raft core, runs its steps, and maintains the persistent state and the update. */
 
 #include "raft/raft.h"
 
@@ -10,8 +10,8 @@
 
 enum {
     RAFT_ENTRIES_INITIAL = 64,
-    /* Messages of one step besides the requests that fill a peer's window: to each peer a heartbeat
-     * and a request for its vote, and the answers. */
+    /* Messages that one step can produce in addition to pipelined append requests: a heartbeat and
+     * a vote request per peer, plus responses. */
     RAFT_MESSAGES_BESIDES = 2 * RAFT_SERVERS_MAX + 8,
 };
 
@@ -41,7 +41,7 @@ const char *raft_strerror(int code)
     return "unknown error";
 }
 
-/* --- life --- */
+/* --- creation and destruction --- */
 
 static void raft_options_assert(const struct raft_options *options)
 {
@@ -65,7 +65,7 @@ static int raft_load(struct raft *raft, const struct raft_state *state)
         return rc;
     }
     if (state->commit_index > raft->log.last_index) {
-        return RAFT_EINVAL; /* The log has lost what was acknowledged. */
+        return RAFT_EINVAL; /* The log has lost committed entries. */
     }
     if (state->configuration != NULL) {
         if (!raft_configuration_valid(state->configuration)) {
@@ -83,7 +83,7 @@ static int raft_load(struct raft *raft, const struct raft_state *state)
     raft->vote = state->vote;
     raft->durable_index = raft->log.last_index;
     raft->commit_index = state->commit_index;
-    /* Only what is committed is ever compacted. */
+    /* Compacted entries are always committed. */
     if (raft->commit_index + 1 < raft->log.first_index) {
         raft->commit_index = raft->log.first_index - 1;
     }
@@ -101,9 +101,10 @@ static bool raft_is_only_voter(const struct raft *raft,
     return voters == 1 && raft_configuration_is_voter(configuration, raft->options.id);
 }
 
-/* A cluster of one has nobody to wait for, and nobody's lease to respect: but for the other one's
- * that takes itself out of two, and leads with a lease that rests on us until it knows that this is
- * committed. */
+/* Returns true if this server can elect itself immediately, because it is the only voter and no
+ * other server can hold a lease. The exception is a leader that removes itself from a cluster of
+ * two: it keeps leading, with a lease that depends on this server, until it learns that the change
+ * is committed. */
 static bool raft_is_alone(const struct raft *raft)
 {
     return raft_is_only_voter(raft, &raft->configuration) &&
@@ -159,8 +160,9 @@ int raft_new(const struct raft_options *options, const struct raft_state *state,
         goto fail;
     }
     raft->refuse_until_ms = now_ms + options->election_ms;
-    if (raft->term ==
-        0) { /* No lease outlasts the guard, and a new cluster has no leader to spare. */
+    /* In term 0 there is no established leader to protect from disruption, and no lease lasts
+     * longer than the guard. */
+    if (raft->term == 0) {
         raft->refuse_until_ms = now_ms + raft->options.lease_guard_ms;
     }
     raft_first_election(raft);
@@ -184,7 +186,7 @@ void raft_free(struct raft *raft)
     free(raft);
 }
 
-/* --- the stored state --- */
+/* --- persistent state --- */
 
 void raft_term_set(struct raft *raft, raft_term term, raft_id vote)
 {
@@ -192,7 +194,7 @@ void raft_term_set(struct raft *raft, raft_term term, raft_id vote)
     assert(term > raft->term || raft->vote == 0);
 
     if (term > raft->term) {
-        /* What was known of, or owed to, the leaders and candidates of the term before. */
+        /* Discard the state that refers to the previous term's leader and candidates. */
         raft->vote_answer_to = 0;
         raft->verified_index = 0;
         raft->acked_index = 0;
@@ -218,10 +220,10 @@ void raft_entry_append(struct raft *raft, const struct raft_entry *entry)
     raft_log_append(&raft->log, entry->term);
     raft->entries[raft->entry_count++] = *entry;
     if (entry->type == RAFT_ENTRY_CONFIGURATION) {
-        /* A configuration counts from when it is appended, not committed (4.1). */
+        /* A configuration takes effect when it is appended, not when it is committed (4.1). */
         raft->configuration_before = raft->configuration;
         const int rc = raft_configuration_decode(entry->data, entry->size, &raft->configuration);
-        assert(rc == 0); /* Checked with the event. */
+        assert(rc == 0); /* The event was validated. */
         (void)rc;
         raft->configuration.index = entry->index;
         raft->configuration_changed = true;
@@ -243,9 +245,8 @@ void raft_entries_truncate(struct raft *raft, raft_index from)
         raft->configuration_changed = true;
         memset(&raft->configuration_before, 0, sizeof(raft->configuration_before));
     }
-    /* Writes still on their way may hold dropped entries, or equal indexes of a later term: neither
-     * their end nor a second copy of the same entry must pass for what will be on disk after this
-     * truncation. */
+    /* Pending writes may contain the dropped entries. Their completion must not mark the new
+     * entries at the same indexes as durable, so cap their end_index. */
     if (raft->durable_index >= from) {
         raft->durable_index = from - 1;
     }
@@ -257,11 +258,11 @@ void raft_entries_truncate(struct raft *raft, raft_index from)
     }
 }
 
-/* Gives this step's changes, if there are any, a write of their own. Returns its sequence, or 0. */
+/* Registers a write for this step's changes. Returns its sequence, or 0 if nothing changed. */
 static uint64_t raft_write_add(struct raft *raft)
 {
     if (!raft->hard_state_changed && raft->entry_count == 0 && raft->reset_index == 0) {
-        assert(raft->truncate_from == 0); /* Only a conflicting entry truncates. */
+        assert(raft->truncate_from == 0); /* A truncation always comes with a new entry. */
         return 0;
     }
     raft->sequence++;
@@ -269,8 +270,8 @@ static uint64_t raft_write_add(struct raft *raft)
         raft->hard_state_sequence = raft->sequence;
     }
     if (raft->entry_count > 0) {
-        /* When there are too many to tell apart, the newest stands for more than one: its entries
-         * count as durable a little later than they are. */
+        /* If the ring is full, overwrite the newest slot. The entries in that slot then count as
+         * durable slightly later than they really are. */
         if (raft->write_count < RAFT_WRITES_MAX) {
             raft->write_count++;
         }
@@ -318,7 +319,7 @@ uint64_t raft_quorum_value(uint64_t *values, size_t count)
     assert(count > 0);
     assert(count <= RAFT_SERVERS_MAX);
 
-    /* Sorted downwards, the one at count / 2 is reached by count / 2 + 1. */
+    /* After a descending sort, a majority of the values are at least as large as the median. */
     for (size_t i = 1; i < count; i++) {
         const uint64_t value = values[i];
         size_t at = i;
@@ -345,7 +346,7 @@ static int raft_message_check(const struct raft *raft, const struct raft_event *
     switch (message->type) {
     case RAFT_PRE_VOTE_REQUEST:
     case RAFT_VOTE_REQUEST:
-        /* No log has an entry of a term that has not begun. */
+        /* A candidate's log cannot contain an entry of the term that it campaigns for. */
         return message->last_term < message->term ? RAFT_OK : RAFT_EINVAL;
     case RAFT_PRE_VOTE_RESPONSE:
     case RAFT_VOTE_RESPONSE:
@@ -359,7 +360,7 @@ static int raft_message_check(const struct raft *raft, const struct raft_event *
     case RAFT_SNAPSHOT_REQUEST:
         return raft_snapshot_request_check(raft, message);
     }
-    return RAFT_EINVAL; /* The type, too, may come from a stranger. */
+    return RAFT_EINVAL; /* The type is untrusted input too. */
 }
 
 static int raft_propose_check_types(const struct raft_event *event)
@@ -378,10 +379,10 @@ static int raft_propose_check_types(const struct raft_event *event)
     return RAFT_OK;
 }
 
-/* Quorums of two configurations overlap if they differ in one server, and if nobody skips one: so
- * one change at a time, and none before an entry of this term is committed. Without the latter, two
- * leaders of different terms may each add to the same old configuration, and neither hears of the
- * other's (4.1 and its erratum of 2015). */
+/* Validates a proposed configuration change. The quorums of two configurations overlap only if they
+ * differ in at most one server, so only one change may be uncommitted at a time. The leader must
+ * also commit an entry of its own term first. Otherwise leaders of two terms could each change the
+ * same old configuration without learning of the other's change (4.1 and its erratum of 2015). */
 static int raft_change_check(const struct raft *raft, const struct raft_entry *entry)
 {
     struct raft_configuration configuration;
@@ -443,7 +444,7 @@ static int raft_event_check(const struct raft *raft, const struct raft_event *ev
     return RAFT_EINVAL;
 }
 
-/* Makes room for `count` entries, so that nothing fails later in the step. */
+/* Reserves space for `count` entries, so that nothing can fail later in the step. */
 static int raft_reserve(struct raft *raft, size_t count)
 {
     if (count > raft->entry_capacity) {
@@ -533,8 +534,8 @@ static void raft_handle(struct raft *raft, const struct raft_event *event)
     }
 }
 
-/* After the event, so that a message that waited while this server was stopped counts before the
- * time that has passed does. */
+/* Handles expired timers. This runs after the event, so that a message that was queued while the
+ * process was paused takes effect before the timeout does. */
 static void raft_timers(struct raft *raft)
 {
     if (raft->role == RAFT_LEADER) {
@@ -558,7 +559,7 @@ static void raft_flush(struct raft *raft)
         raft_reads_start_round(raft);
         raft_replication_flush(raft);
         raft_transfer_flush(raft);
-        raft_reads_release(raft); /* A cluster of one has just acknowledged the round. */
+        raft_reads_release(raft); /* A single voter acknowledges its new round immediately. */
         raft_transfer_removed(raft);
     }
 }
@@ -640,7 +641,7 @@ int raft_step(struct raft *raft, const struct raft_event *event, struct raft_upd
     if (rc != 0) {
         return rc;
     }
-    /* One more for the no-op of a new leader. */
+    /* Reserve one extra entry for a new leader's no-op. */
     rc = raft_reserve(raft, event->entry_count + 1);
     if (rc != 0) {
         return rc;
@@ -689,7 +690,7 @@ int raft_bootstrap(struct raft *raft, const struct raft_configuration *configura
     return RAFT_OK;
 }
 
-/* --- looking in --- */
+/* --- accessors --- */
 
 enum raft_role raft_role(const struct raft *raft)
 {

@@ -1,7 +1,8 @@
-/* The set of servers: its rules and its bytes.
+/* Validates, encodes and decodes Raft configurations.
  *
- * Bytes, all numbers big-endian: version (1), count (1), six zeros; then for each server id (8),
- * voter (1), size of info (1), six zeros, info. Equal configurations have equal bytes. */
+ * The encoding is big-endian; sizes are in bytes. The header is version (1), count (1) and six
+ * zeros. Each server follows as id (8), voter (1), info size (1), six zeros and the info. Equal
+ * configurations have identical encodings. */
 
 #include "raft/raft_internal.h"
 
@@ -11,7 +12,7 @@
 enum {
     CONFIGURATION_VERSION = 1,
     CONFIGURATION_HEADER_BYTES = 8,
-    CONFIGURATION_SERVER_BYTES = 16, /* without its info */
+    CONFIGURATION_SERVER_BYTES = 16, /* excluding the info */
 };
 
 static_assert(RAFT_CONFIGURATION_BYTES_MAX ==
@@ -91,7 +92,7 @@ static bool bytes_are_zero(const uint8_t *bytes, size_t size)
     return true;
 }
 
-/* Reads one server from at most `size` bytes; returns how many it took, 0 if it is malformed. */
+/* Decodes one server from at most `size` bytes. Returns the bytes consumed, or 0 if malformed. */
 static size_t configuration_decode_server(const uint8_t *at, size_t size, struct raft_server *out)
 {
     if (size < CONFIGURATION_SERVER_BYTES || at[8] > 1 || at[9] > RAFT_SERVER_INFO_BYTES_MAX ||
@@ -152,7 +153,7 @@ int raft_configuration_check_change(const struct raft_configuration *from,
     size_t old = 0;
     size_t new = 0;
 
-    /* Both are sorted by id. */
+    /* Both lists are sorted by id. */
     while (old < from->count || new < to->count) {
         const raft_id old_id = old < from->count ? from->servers[old].id : UINT64_MAX;
         const raft_id new_id = new < to->count ? to->servers[new].id : UINT64_MAX;
@@ -161,10 +162,11 @@ int raft_configuration_check_change(const struct raft_configuration *from,
             old++;
             new ++;
         } else if (new == to->count || (old < from->count && old_id < new_id)) {
-            changes++; /* Removed. */
+            changes++; /* The server was removed. */
             old++;
         } else {
-            /* Added: a voter that has nothing yet would only make quorums larger (4.2.1). */
+            /* The server was added. It must start as a non-voter, because a voter with an empty log
+             * would enlarge the quorum without helping to reach it (4.2.1). */
             if (to->servers[new].voter) {
                 return RAFT_EINVAL;
             }

@@ -1,11 +1,11 @@
-/* Elections: time-outs, pre-vote, votes. Dissertation 3.4, 3.6.1, 4.2.3, 9.6. */
+/* Leader election: timeouts, pre-votes and votes (dissertation 3.4, 3.6.1, 4.2.3, 9.6). */
 
 #include "raft/raft_internal.h"
 
 #include <assert.h>
 #include <string.h>
 
-/* splitmix64: small, and any seed will do. */
+/* The splitmix64 generator, which is small and works with any seed. */
 static uint64_t raft_random(struct raft *raft)
 {
     raft->random += 0x9E3779B97F4A7C15U;
@@ -15,7 +15,7 @@ static uint64_t raft_random(struct raft *raft)
     return mixed ^ (mixed >> 31);
 }
 
-/* Whether the leader was lost so lately that its successor is still being elected. */
+/* Returns true if the connection to the leader was lost less than election_ms ago. */
 static bool raft_in_hurry(const struct raft *raft)
 {
     return raft->leader_lost && raft->now_ms < raft->hurry_until_ms;
@@ -28,17 +28,18 @@ void raft_election_timer_start(struct raft *raft)
     raft->election_timeout_ms = shortest_ms + raft_random(raft) % shortest_ms;
     raft->election_due_ms = raft->now_ms + raft->election_timeout_ms;
     if (raft_in_hurry(raft)) {
-        /* Others may have been refusing because their guard ran for a little longer than ours, or
-         * votes were split. Not for ever: on slow disks, no election can end so soon. */
+        /* Retry soon: the other voters' guards may have expired slightly later than this server's,
+         * or the votes may have been split. Fast retries are limited in time, because on slow disks
+         * no election can finish this quickly. */
         const uint64_t spread_ms = raft->options.lost_spread_ms;
         raft->election_due_ms = raft->now_ms + spread_ms + raft_random(raft) % spread_ms;
     }
 }
 
-/* A server that its newest configuration gives no vote stands all the same, without counting
- * itself, until that is committed: if nobody else has that entry, those who vote by the
- * configuration before cannot elect anyone without this server, whose log is ahead of theirs
- * (4.2.2). */
+/* Returns true if this server may start an election. A server that the latest configuration removes
+ * or demotes still campaigns, without counting its own vote, until that change is committed. It may
+ * be the only server with that entry. The others then need its vote, which it would refuse because
+ * its log is ahead of theirs (4.2.2). */
 static bool raft_may_campaign(const struct raft *raft)
 {
     const bool voter = raft_configuration_is_voter(&raft->configuration, raft->options.id);
@@ -49,7 +50,7 @@ static bool raft_may_campaign(const struct raft *raft)
            raft->term < RAFT_TERM_MAX;
 }
 
-/* Whether more than half of the voters have granted us theirs. */
+/* Returns true if a majority of the voters have granted their vote. */
 static bool raft_votes_won(const struct raft *raft)
 {
     size_t voters = 0;
@@ -96,8 +97,9 @@ static void raft_become_candidate(struct raft *raft)
     raft->role = RAFT_CANDIDATE;
     raft->leader = 0;
     memset(raft->votes, 0, sizeof(raft->votes));
-    /* Not before our vote is durable: if we stopped now, we could come back without it and without
-     * the newest entries, and collect the votes that were given for them. */
+    /* Request votes only after this server's own vote is durable. Otherwise it could crash, restart
+     * without its vote and its newest entries, and collect votes that were granted on the basis of
+     * those entries. */
     raft->vote_requests_due = true;
     raft_election_timer_start(raft);
 }
@@ -129,7 +131,7 @@ void raft_election_timeout(struct raft *raft)
         raft_become_pre_candidate(raft);
         return;
     }
-    /* A server without a vote only notes that nobody leads it. */
+    /* A non-voter only forgets its leader. */
     raft->role = RAFT_FOLLOWER;
     raft->leader = 0;
     raft->election_due_ms = RAFT_NEVER_MS;
@@ -165,25 +167,28 @@ void raft_leader_heard(struct raft *raft)
     raft->election_due_ms = raft->now_ms + raft->election_timeout_ms;
 }
 
-/* When the lease has certainly ended that the leader we heard last holds on our word.
+/* Returns the time by which any lease that depends on this server's acknowledgements has expired.
  *
- * A reset connection does not prove that the leader is dead: it may be alive, serve reads from its
- * lease, and be heard by others. So a voter that has lost it may neither vote nor pre-vote for
- * another one at once, but after lease_guard_ms without a word from it it may:
- *  1. The leader's lease at some moment rests on a majority of servers, each of which has answered
- * a round that was started less than lease_ms before, on the leader's clock (raft_read.c).
- *  2. Whoever answers a round has received a request of it, no earlier than its start, and has set
- *     contact_ms then or later. A late answer (withheld for the disk) carries an older round, never
- *     a younger one than the newest received.
- *  3. A new leader is elected by a majority, so by one server at least that is in both. It voted
- *     after contact_ms + lease_guard_ms on its clock, so more than lease_guard_ms after the start
- * of the newest round that it had answered; having voted in a later term, it answers none of this
- *     leader again. lease_guard_ms exceeds lease_ms by what the two clocks may differ, thus when it
- *     voted the lease that counts on it was over, and with it the leader's (1).
- * Without the loss, election_ms takes the guard's place in (3): the same argument, more patience.
- * The loss never overrides a leader that a majority hears: those who have not lost it refuse
- * pre-votes for election_ms, and nobody raises its term without a majority of pre-votes. After a
- * restart nothing is known of what was promised, and election_ms stands (raft_new). */
+ * A lost connection does not prove that the leader is dead. It may still be serving reads under its
+ * lease. A voter that loses the connection therefore waits until lease_guard_ms after its last
+ * contact before it grants a vote or pre-vote. This is safe for the following reasons:
+ *
+ * 1. A valid lease requires a majority of servers that have each acknowledged a round started less
+ *    than lease_ms ago on the leader's clock (raft_read.c).
+ * 2. A server that acknowledges a round has received a request of that round, so its contact_ms is
+ *    no earlier than the start of the round. A response that was delayed for the disk never carries
+ *    a round newer than the newest one received.
+ * 3. A new leader also needs a majority, so at least one server is in both majorities. That server
+ *    voted after contact_ms + lease_guard_ms on its own clock, which is more than lease_guard_ms
+ *    after the start of the last round that it acknowledged. After voting in a later term, it
+ *    acknowledges no further rounds of the old leader. lease_guard_ms exceeds lease_ms by the
+ *    possible clock drift, so by (1) the lease had expired when the server voted.
+ *
+ * If the connection is not lost, the same argument applies with election_ms in place of
+ * lease_guard_ms. A lost connection cannot depose a leader that a majority still hears: those
+ * servers refuse pre-votes for election_ms, and no server raises its term without a majority of
+ * pre-votes. A restarted server does not know what it acknowledged, so it waits for election_ms
+ * (see raft_new). */
 static uint64_t raft_lease_guarded_until_ms(const struct raft *raft)
 {
     assert(raft->contact_ms != RAFT_NEVER_MS);
@@ -191,8 +196,8 @@ static uint64_t raft_lease_guarded_until_ms(const struct raft *raft)
     return raft->contact_ms + raft->options.lease_guard_ms;
 }
 
-/* Whether a leader may count on us not to elect another one now (4.2.3; what its lease rests on).
- */
+/* Returns true if this server must refuse votes because it leads or recently heard from a leader.
+ * The leader's lease depends on this rule (4.2.3). */
 static bool raft_refuses_elections(const struct raft *raft)
 {
     uint64_t until_ms = raft->refuse_until_ms;
@@ -221,7 +226,7 @@ void raft_leader_lost(struct raft *raft, raft_id peer)
     }
 }
 
-/* The election restriction: whether the candidate's log has all that ours has (3.6.1). */
+/* The election restriction: the candidate's log must be at least as up to date (3.6.1). */
 static bool raft_up_to_date(const struct raft *raft, const struct raft_message *message)
 {
     const raft_term last_term = raft_log_last_term(&raft->log);
@@ -234,17 +239,17 @@ static bool raft_up_to_date(const struct raft *raft, const struct raft_message *
 
 void raft_pre_vote_request(struct raft *raft, const struct raft_message *message)
 {
-    /* Whatever the answer, neither term nor vote changes here (9.6). */
+    /* A pre-vote never changes the voter's term or vote (9.6). */
     const bool granted = message->term > raft->term && !raft_refuses_elections(raft) &&
                          raft_up_to_date(raft, message);
     struct raft_message *answer = raft_message_add(raft, RAFT_PRE_VOTE_RESPONSE, message->from);
 
     answer->granted = granted;
-    /* A refusal carries our term, so that a candidate of a lower one catches up, instead of asking
-     * for the same term for ever. */
+    /* A rejection carries this server's term, so that a candidate with a lower term catches up
+     * instead of requesting the same term forever. */
     answer->term = granted ? message->term : raft->term;
     if (granted && raft->role == RAFT_FOLLOWER && raft_in_hurry(raft)) {
-        /* It was faster: let it try before we do. */
+        /* The other server timed out first. Let it finish its election before starting one here. */
         const uint64_t due_ms = raft->now_ms + 2 * (uint64_t)raft->options.lost_spread_ms;
         if (raft->election_due_ms < due_ms) {
             raft->election_due_ms = due_ms;
@@ -282,7 +287,8 @@ void raft_vote_request(struct raft *raft, const struct raft_message *message)
     }
     if (message->term > raft->term) {
         if (raft_refuses_elections(raft) && !message->transfer) {
-            /* Nor is the term taken over: that would depose the leader that we hear. */
+            /* Do not adopt the candidate's term either, because that would depose the current
+             * leader. */
             raft_vote_refuse(raft, message->from);
             return;
         }
@@ -294,7 +300,7 @@ void raft_vote_request(struct raft *raft, const struct raft_message *message)
         return;
     }
     if (raft->vote == 0) {
-        /* Whoever has not voted in its term is no candidate or leader of it. */
+        /* A server that has not voted in this term cannot be a candidate or the leader. */
         assert(raft->role == RAFT_FOLLOWER || raft->role == RAFT_PRE_CANDIDATE);
         raft_become_follower(raft, raft->term, 0);
         raft_term_set(raft, raft->term, message->from);
@@ -321,15 +327,16 @@ void raft_vote_response(struct raft *raft, const struct raft_message *message)
 
 void raft_timeout_now(struct raft *raft, const struct raft_message *message)
 {
-    /* Only from the leader that we follow, and not if it has said anything since: this one may be
-     * late, and the transfer given up. Should it be accepted all the same, that costs an election:
-     * a leader that has sent it holds no lease any more. */
+    /* Accept the request only from the current leader, and only if no newer round has arrived,
+     * since the request may be delayed and the transfer already abandoned. Accepting a stale
+     * request costs an election but is safe, because a leader gives up its lease when it sends
+     * TIMEOUT_NOW. */
     if (message->term != raft->term || raft->role != RAFT_FOLLOWER ||
         raft->leader != message->from || message->round < raft->leader_round ||
         !raft_may_campaign(raft)) {
         return;
     }
-    /* No pre-vote: everyone hears the leader. */
+    /* Skip the pre-vote, which would fail because all voters still hear from the leader. */
     raft->transfer_vote = true;
     raft_become_candidate(raft);
 }

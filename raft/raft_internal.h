@@ -1,13 +1,13 @@
 #ifndef RAFT_RAFT_INTERNAL_H
 #define RAFT_RAFT_INTERNAL_H
 
-/* What the files of the core share: its state, and one section of functions per file. Nothing
- * outside of raft/ includes this.
+/* The state of the Raft core and the functions that its files share, with one section per file.
+ * Only raft/ includes this header.
  *
- * A step has three parts. Its event is checked in full first, so that an error changes nothing.
- * Then the event is handled: handlers change the state and mark what became due. Last, raft_flush()
- * (in raft.c) sends everything that is due in one place; what waits for the disk stays marked until
- * a later step finds it durable. */
+ * A step has three phases. First the event is fully validated, so that an error changes nothing.
+ * Then a handler updates the state and marks which messages are due. Finally raft_flush() in raft.c
+ * sends them. A message that must wait for the disk stays marked until a later step finds the write
+ * durable. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -16,27 +16,28 @@
 #include "raft/raft.h"
 
 enum {
-    /* Writes told apart while they wait for the disk; more are merged with the newest one. */
+    /* Pending disk writes that are tracked individually. Further ones merge into the newest. */
     RAFT_WRITES_MAX = 256,
-    /* Rounds of the leader whose start is remembered, at most one starts per millisecond and read.
-     */
+    /* Number of recent rounds whose start time the leader remembers. At most one round starts per
+     * millisecond, plus one per read. */
     RAFT_ROUNDS_MAX = 1024,
 };
 
-/* Far above what a cluster can reach, so that sums below never overflow whatever a message says.
- * Not above what recovery takes for possible (wal_recover.c). */
+/* The highest valid term. No cluster can reach it, and it keeps arithmetic on values from messages
+ * from overflowing. It must not exceed the limit in wal_recover.c. */
 static const raft_term RAFT_TERM_MAX = UINT64_MAX / 4;
-/* A message whose term is further ahead of ours is not believed: an election each millisecond would
- * need 49 days to get there. Whoever believed any term could be led to the last one, in which
- * nobody can be elected. */
+/* A message whose term is further ahead than this is rejected. One election per millisecond would
+ * take 49 days to cover the distance. Without the limit, one message could push a server to
+ * RAFT_TERM_MAX, after which no election is possible. */
 static const raft_term RAFT_TERM_JUMP_MAX = (raft_term)1 << 32;
+/* The highest valid log index. It keeps index arithmetic from overflowing. */
 static const raft_index RAFT_INDEX_MAX = UINT64_MAX / 4;
 static const uint64_t RAFT_NEVER_MS = UINT64_MAX;
 
 /* --- raft_log.c: terms and indexes of the entries --- */
 
-/* The log as runs of equal terms. Entries first_index..last_index; prev_term is the term of entry
- * first_index - 1. */
+/* The terms of entries first_index..last_index, stored as runs of equal terms. prev_term is the
+ * term of entry first_index - 1. */
 struct raft_log {
     raft_index first_index;
     raft_index last_index;
@@ -46,64 +47,67 @@ struct raft_log {
     size_t run_capacity;
 };
 
-/* Copies what recovery found. RAFT_EINVAL if it contradicts itself, RAFT_ENOMEM. */
+/* Copies the recovered state. Returns RAFT_ENOMEM, or RAFT_EINVAL if it is inconsistent. */
 int raft_log_init(struct raft_log *log, const struct raft_state *state);
 void raft_log_deinit(struct raft_log *log);
-/* Makes room for `count` more runs, so that raft_log_append cannot fail. RAFT_ENOMEM. */
+/* Reserves `count` more runs, so that raft_log_append cannot fail. May return RAFT_ENOMEM. */
 int raft_log_reserve(struct raft_log *log, size_t count);
-/* Appends one entry. `term` must not be below the last one's; needs a reserved run. */
+/* Appends one entry. A run must be reserved, and `term` must be at least the last entry's. */
 void raft_log_append(struct raft_log *log, raft_term term);
-/* Drops entries up to `index`, which is in the log; the last one's term is kept. */
+/* Drops the entries up to `index`, which must be in the log. Its term becomes prev_term. */
 void raft_log_compact(struct raft_log *log, raft_index index);
-/* Drops all; begins anew behind `index`. */
+/* Drops all entries and restarts the log after `index`. */
 void raft_log_reset(struct raft_log *log, raft_index index, raft_term term);
 /* Drops entries at and after `from`. */
 void raft_log_truncate(struct raft_log *log, raft_index from);
-/* Term of an entry, also of first_index - 1; 0 for all others. */
+/* Returns the term of an entry in the log or of entry first_index - 1, and otherwise 0. */
 raft_term raft_log_term_at(const struct raft_log *log, raft_index index);
 raft_term raft_log_last_term(const struct raft_log *log);
-/* The last index at or before `index` whose term is `term` or lower; at least first_index - 1. */
+/* Returns the last index at or before `index` whose term is at most `term`. The result is never
+ * below first_index - 1. */
 raft_index raft_log_skip_back(const struct raft_log *log, raft_index index, raft_term term);
 
 /* --- the core's state --- */
 
-/* A write that the host has been given and that may not be durable yet. */
+/* A write that was passed to the caller and is not yet known to be durable. */
 struct raft_write {
     uint64_t sequence;
-    raft_index end_index; /* last entry that it makes durable; 0: none, or all truncated since */
+    raft_index end_index; /* last entry that the write makes durable; 0 if there is none left */
 };
 
 enum raft_peer_state {
-    RAFT_PEER_PROBE = 1, /* where the logs part is not known: one request at a time */
-    RAFT_PEER_REPLICATE, /* requests are sent ahead of their answers */
-    RAFT_PEER_SNAPSHOT,  /* it needs what only the snapshot has; heartbeats go on */
+    /* The point where the logs diverge is unknown, so requests are sent one at a time. */
+    RAFT_PEER_PROBE = 1,
+    RAFT_PEER_REPLICATE, /* requests are pipelined */
+    RAFT_PEER_SNAPSHOT,  /* the peer needs a snapshot; heartbeats continue */
 };
 
-/* What the leader knows of another server. */
+/* The leader's state for another server. */
 struct raft_peer {
     raft_id id;
     bool voter;
     enum raft_peer_state state;
-    raft_index match_index;       /* durable there and equal to our log up to here */
-    raft_index next_index;        /* first entry of the next request */
+    raft_index match_index; /* the peer's log is durable and matches the leader's up to here */
+    raft_index next_index;  /* first entry of the next request */
     raft_index told_commit_index; /* commit index in the last request sent */
-    bool probe_sent;              /* its entries are out; heartbeats repeat the probe, empty */
-    bool sent;                    /* something was sent in this step */
-    uint64_t snapshot_due_ms;     /* it is asked again to fetch the snapshot then */
-    uint64_t acked_round;         /* 0: none in this term */
-    uint64_t acked_sent_ms;       /* when that round was started here */
-    uint64_t answered_ms;         /* when an answer last came in; RAFT_NEVER_MS: none yet */
-    raft_index *inflight;         /* ring: last entries of unanswered requests; its memory stays
-                                   * with the place among the peers, or moves in exchange */
+    bool probe_sent;              /* the probe was sent; heartbeats repeat it without entries */
+    bool sent;                    /* an append request was sent in this step */
+    uint64_t snapshot_due_ms;     /* when to repeat the snapshot request */
+    uint64_t acked_round;         /* newest round that the peer acknowledged in this term, or 0 */
+    uint64_t acked_sent_ms;       /* when the leader started acked_round */
+    uint64_t answered_ms;         /* time of the last response, or RAFT_NEVER_MS */
+    /* Ring buffer with the last index of each unacknowledged request. It points into inflight_pool,
+     * and the pointers are swapped when a peer moves to another slot. */
+    raft_index *inflight;
     size_t inflight_first;
     size_t inflight_count;
 };
 
-/* A read that waits for its round, or for the term's first commit. */
+/* A read that waits for its round to be acknowledged or for the first commit of the term. */
 struct raft_waiting_read {
     uint64_t token;
     bool quorum;
-    uint64_t round; /* a quorum must have acknowledged this one or a later one */
+    uint64_t round; /* a quorum must acknowledge this round or a later one */
 };
 
 struct raft {
@@ -111,19 +115,20 @@ struct raft {
     uint64_t random;
     uint64_t now_ms;
 
-    /* Stored state, as the newest write has it. */
+    /* Persistent state, including writes that are not durable yet. */
     raft_term term;
     raft_id vote;
     struct raft_log log;
     struct raft_configuration configuration;
-    struct raft_configuration configuration_before; /* back to this one if that is truncated */
+    /* Restored if the entry that holds `configuration` is truncated. */
+    struct raft_configuration configuration_before;
     raft_index commit_index;
 
-    /* What of it is durable. */
+    /* Progress of the writes to disk. */
     raft_index durable_index;
-    uint64_t sequence;            /* of the newest write */
-    uint64_t persisted_sequence;  /* of the newest durable one */
-    uint64_t hard_state_sequence; /* of the newest one with term and vote */
+    uint64_t sequence;            /* newest write */
+    uint64_t persisted_sequence;  /* newest durable write */
+    uint64_t hard_state_sequence; /* newest write that contains the term and vote */
     struct raft_write writes[RAFT_WRITES_MAX];
     size_t write_first;
     size_t write_count;
@@ -131,46 +136,46 @@ struct raft {
     raft_id leader;
     enum raft_role role;
 
-    /* Marks of what raft_flush() and the end of the step have to do. */
-    bool vote_requests_due;  /* once our own vote is durable */
-    bool ack_due;            /* an answer to this term's leader */
-    bool broadcast_due;      /* every peer gets a message in this step */
-    bool hard_state_changed; /* term and vote go into this step's write */
+    /* Pending work for raft_flush() and the end of the step. */
+    bool vote_requests_due;  /* request votes once this server's own vote is durable */
+    bool ack_due;            /* send an append response to the current leader */
+    bool broadcast_due;      /* send a message to every peer in this step */
+    bool hard_state_changed; /* include the term and vote in this step's write */
 
     /* Elections. */
     uint64_t election_timeout_ms;
     uint64_t election_due_ms;
-    uint64_t refuse_until_ms;     /* a leader may hold a lease that counts on us until then */
-    bool leader_lost;             /* the connection to whom we heard last is gone */
-    uint64_t hurry_until_ms;      /* a lost leader's election is retried at short intervals */
-    bool transfer_vote;           /* this candidacy is the leader's wish */
-    raft_id vote_answer_to;       /* owed once the vote is durable; 0: nobody */
-    bool votes[RAFT_SERVERS_MAX]; /* granted to us; by position in the configuration */
+    uint64_t refuse_until_ms;     /* refuse votes until then, to protect a leader's lease */
+    bool leader_lost;             /* the connection to the last known leader was lost */
+    uint64_t hurry_until_ms;      /* after losing the leader, retry elections quickly until then */
+    bool transfer_vote;           /* the leader requested this candidacy */
+    raft_id vote_answer_to;       /* candidate to notify once the vote is durable, or 0 */
+    bool votes[RAFT_SERVERS_MAX]; /* votes received, by position in the configuration */
 
     /* Follower. */
-    uint64_t contact_ms;       /* when the leader was last heard; RAFT_NEVER_MS: never */
-    raft_index verified_index; /* equal to this term's leader's log up to here */
-    raft_index acked_index;    /* no more than this need be acknowledged to it again */
-    uint64_t leader_round;     /* newest seen from this term's leader */
+    uint64_t contact_ms;       /* time of the last message from a leader, or RAFT_NEVER_MS */
+    raft_index verified_index; /* the log matches the current leader's up to here */
+    raft_index acked_index; /* only a match index above this one triggers a new acknowledgement */
+    uint64_t leader_round;  /* newest round received from the current leader */
 
     /* Leader. */
     struct raft_peer peers[RAFT_SERVERS_MAX];
     size_t peer_count;
     raft_index *inflight_pool;
-    raft_index own_term_index; /* our no-op */
-    uint64_t quorum_since_ms;  /* from then on, this configuration's quorum had time to answer */
+    raft_index own_term_index; /* index of the no-op entry that began this leader's term */
+    uint64_t quorum_since_ms;  /* check-quorum counts from this time at the earliest */
     uint64_t heartbeat_due_ms;
     uint64_t round;
-    uint64_t round_started_ms[RAFT_ROUNDS_MAX]; /* by round % RAFT_ROUNDS_MAX */
+    uint64_t round_started_ms[RAFT_ROUNDS_MAX]; /* indexed by round % RAFT_ROUNDS_MAX */
     uint64_t read_round;                        /* newest round started for a read */
-    raft_id transfer_to;                        /* 0: leadership is not being handed over */
-    uint64_t transfer_due_ms;                   /* given up then */
-    uint64_t transfer_send_ms;                  /* TIMEOUT_NOW is sent again then */
-    bool lease_given_up;                        /* for the rest of this term */
+    raft_id transfer_to;                        /* target of the leadership transfer, or 0 */
+    uint64_t transfer_due_ms;                   /* when the transfer is abandoned */
+    uint64_t transfer_send_ms;                  /* when to send TIMEOUT_NOW again */
+    bool lease_given_up; /* the lease is disabled for the rest of this term */
     struct raft_waiting_read waiting[RAFT_READS_MAX];
     size_t waiting_count;
 
-    /* The step's results. */
+    /* The results of the current step. */
     raft_index truncate_from;
     raft_index reset_index;
     bool configuration_changed;
@@ -189,16 +194,16 @@ struct raft {
 
 /* --- raft.c --- */
 
-/* Adds a message from us at our term; the caller fills in the rest. */
+/* Adds an outgoing message with the current term. The caller fills in the remaining fields. */
 struct raft_message *raft_message_add(struct raft *raft, enum raft_message_type type, raft_id to);
 void raft_term_set(struct raft *raft, raft_term term, raft_id vote);
-/* Whether term and vote as they are now are on disk. */
+/* Returns true if the current term and vote are durable. */
 bool raft_hard_state_durable(const struct raft *raft);
-/* Appends to the log and to this step's write; needs the room that raft_step reserves. */
+/* Appends an entry to the log and to this step's write. raft_step has reserved the space. */
 void raft_entry_append(struct raft *raft, const struct raft_entry *entry);
-/* Drops entries at and after `from`, above the commit index. */
+/* Drops the entries at and after `from`, which must be above the commit index. */
 void raft_entries_truncate(struct raft *raft, raft_index from);
-/* The highest value that more than half of `values` reach. Reorders them. */
+/* Returns the highest value that more than half of `values` reach. Reorders the array. */
 uint64_t raft_quorum_value(uint64_t *values, size_t count);
 
 /* --- raft_configuration.c --- */
@@ -208,13 +213,13 @@ const struct raft_server *raft_configuration_find(const struct raft_configuratio
                                                   raft_id id);
 bool raft_configuration_is_voter(const struct raft_configuration *configuration, raft_id id);
 
-/* RAFT_EINVAL unless `to` differs from `from` in one server, as raft.h says. */
+/* Returns RAFT_EINVAL unless `to` differs from `from` in one server (see RAFT_EVENT_PROPOSE). */
 int raft_configuration_check_change(const struct raft_configuration *from,
                                     const struct raft_configuration *to);
 
 /* --- raft_snapshot.c --- */
 
-/* RAFT_EINVAL for what no server of this cluster sends; changes nothing. */
+/* Returns RAFT_EINVAL for a request that no correct server would send. Changes nothing. */
 int raft_snapshot_request_check(const struct raft *raft, const struct raft_message *message);
 void raft_snapshot_request(struct raft *raft, const struct raft_message *message);
 int raft_snapshot_installed_check(const struct raft *raft, const struct raft_snapshot *snapshot);
@@ -224,31 +229,31 @@ void raft_snapshot_installed(struct raft *raft, const struct raft_snapshot *snap
 
 void raft_election_timer_start(struct raft *raft);
 void raft_election_timeout(struct raft *raft);
-/* Follower of `leader` (0: not known) in `term`, which is ours or a later one. */
+/* Becomes a follower of `leader` (0 if unknown) in `term`, which is the current or a later term. */
 void raft_become_follower(struct raft *raft, raft_term term, raft_id leader);
-/* A message of this term's leader arrived. */
+/* Records that a message from the current leader arrived. */
 void raft_leader_heard(struct raft *raft);
 void raft_pre_vote_request(struct raft *raft, const struct raft_message *message);
 void raft_pre_vote_response(struct raft *raft, const struct raft_message *message);
 void raft_vote_request(struct raft *raft, const struct raft_message *message);
 void raft_vote_response(struct raft *raft, const struct raft_message *message);
-/* The connection to `peer` is gone. */
+/* Handles the loss of the connection to `peer`. */
 void raft_leader_lost(struct raft *raft, raft_id peer);
 void raft_timeout_now(struct raft *raft, const struct raft_message *message);
-/* Sends what waited for term and vote to be durable. */
+/* Sends the messages that were waiting for the term and vote to become durable. */
 void raft_election_flush(struct raft *raft);
 
 /* --- raft_replication.c --- */
 
 void raft_become_leader(struct raft *raft);
-/* After a change of the leader's configuration. */
+/* Updates the leader's peers after a configuration change. */
 void raft_peers_update(struct raft *raft);
-/* After the leader's log was compacted. */
+/* Updates the leader's peers after its log was compacted. */
 void raft_peers_compacted(struct raft *raft);
-/* For a request that only a leader sends: follows it. False for a leader of an earlier term, which
- * has been refused. */
+/* Follows the sender of an append or snapshot request. If the request is from an earlier term,
+ * rejects it instead and returns false. */
 bool raft_leader_follow(struct raft *raft, const struct raft_message *message);
-/* RAFT_EINVAL for what no server of this cluster sends; changes nothing. */
+/* Returns RAFT_EINVAL for a request that no correct server would send. Changes nothing. */
 int raft_append_request_check(const struct raft *raft, const struct raft_event *event);
 void raft_append_request(struct raft *raft, const struct raft_event *event);
 int raft_append_response_check(const struct raft *raft, const struct raft_message *message);
@@ -258,30 +263,31 @@ void raft_commit_advance(struct raft *raft);
 void raft_replication_flush(struct raft *raft);
 struct raft_peer *raft_peer_find(struct raft *raft, raft_id id);
 
-/* --- raft_transfer.c: handing leadership over --- */
+/* --- raft_transfer.c: leadership transfer --- */
 
 int raft_transfer_check(const struct raft *raft, const struct raft_event *event);
 void raft_transfer(struct raft *raft, const struct raft_event *event);
-/* Gives up when its time is over. */
+/* Abandons a transfer that has timed out. */
 void raft_transfer_timer(struct raft *raft);
-/* Steps down when the committed configuration gives this leader no vote. */
+/* Steps down if this leader is not a voter in the committed configuration. */
 void raft_transfer_removed(struct raft *raft);
-/* Asks the target to take over as soon as it has everything. */
+/* Sends TIMEOUT_NOW to the target once it has all entries. */
 void raft_transfer_flush(struct raft *raft);
 
 /* --- raft_read.c: rounds, lease, check-quorum, reads --- */
 
-/* The round for a message sent now: a new one for every millisecond. */
+/* Returns the round for a message sent now. Starts a new round if the clock has advanced. */
 uint64_t raft_round_now(struct raft *raft);
 void raft_round_acknowledged(struct raft *raft, struct raft_peer *peer, uint64_t round);
-/* When a leader that hears nothing more must step down; RAFT_NEVER_MS if it is alone. */
+/* Returns when the leader must step down if it gets no further responses, or RAFT_NEVER_MS if it is
+ * the only voter. */
 uint64_t raft_check_quorum_due_ms(const struct raft *raft);
 void raft_read(struct raft *raft, uint64_t token, bool quorum);
-/* Answers the reads that can be answered. */
+/* Completes the waiting reads that are now safe to serve. */
 void raft_reads_release(struct raft *raft);
-/* Starts a round for reads that no started round serves. */
+/* Starts a round if a waiting read needs a new one. */
 void raft_reads_start_round(struct raft *raft);
-/* Leadership is lost: answers all that wait with RAFT_ENOTLEADER. */
+/* Fails all waiting reads with RAFT_ENOTLEADER after a loss of leadership. */
 void raft_reads_fail(struct raft *raft);
 
 #endif

@@ -1,5 +1,5 @@
-/* Terms and indexes of the log's entries, as runs of equal terms: a few dozen bytes for a log of
- * any length, because terms change with elections only. */
+/* Tracks the term of each log entry as runs of equal terms. Terms change only with elections, so a
+ * log of any length needs very little memory. */
 
 #include "raft/raft_internal.h"
 
@@ -30,7 +30,7 @@ static bool raft_log_state_valid(const struct raft_state *state)
         const struct raft_term_run *run = &state->runs[i];
         const bool first_fits =
             i == 0 ? run->first == state->first_index : run->first > state->runs[i - 1].first;
-        /* The entry before the log may have the first run's term; runs among them rise. */
+        /* The first run may have the same term as prev_term. Later terms must increase. */
         if (!first_fits || run->first > state->last_index || run->term == 0 || run->term < term ||
             (i > 0 && run->term == term)) {
             return false;
@@ -140,7 +140,7 @@ void raft_log_truncate(struct raft_log *log, raft_index from)
     assert((log->run_count == 0) == (log->first_index > log->last_index));
 }
 
-/* The run that holds `index`, which must be in the log. */
+/* Returns the position of the run that contains `index`, which must be in the log. */
 static size_t raft_log_run_at(const struct raft_log *log, raft_index index)
 {
     assert(index >= log->first_index);

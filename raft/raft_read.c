@@ -1,17 +1,19 @@
-/* Rounds, and what rests on them: the leader's lease, check-quorum and reads.
+/* Implements rounds and the features built on them: ReadIndex, the leader lease and check-quorum.
  *
- * Every append request carries the number of a round; the answer repeats it, whether or not the
- * logs match. A server that answers round r was led by us at some time after r was started, and a
- * majority of such answers proves that no other leader had been elected when r was started. So:
- *  - ReadIndex (dissertation 6.4): a read may be served once a quorum has acknowledged a round that
- *    was started after the read came in;
- *  - lease (6.4.1): voters refuse to elect another leader for election_ms after they heard from us,
- *    or, if they lost the connection, for lease_guard_ms (raft_election.c has the proof). Counted
- *    from the *start* of the round, not from the answer, that leaves us lease_ms, which is shorter
- *    by what clocks may drift. Only a transfer goes round that: whoever asks for one gives up its
- *    lease (raft_transfer.c);
- *  - check-quorum (6.2): no acknowledged round younger than election_ms means that others may lead.
- */
+ * Every append request carries a round number, and the response echoes it whether or not the logs
+ * match. A server that acknowledges round r followed this leader at some time after r started.
+ * Acknowledgements from a majority therefore prove that no other leader had been elected when r
+ * started.
+ *
+ * - ReadIndex (dissertation 6.4): a read may be served once a quorum has acknowledged a round that
+ *   started after the read arrived.
+ * - Lease (6.4.1): voters refuse to elect another leader for election_ms after their last contact,
+ *   or for lease_guard_ms if they lost the connection (see the proof in raft_election.c). The lease
+ *   lasts for lease_ms from the start of the round, not from the response, and is shorter than the
+ *   guard to allow for clock drift. Only a leadership transfer bypasses the voters' refusal, so a
+ *   leader that starts one gives up its lease (raft_transfer.c).
+ * - Check-quorum (6.2): the leader steps down if a quorum has acknowledged no round that started
+ *   within election_ms, because another server may be leading. */
 
 #include "raft/raft_internal.h"
 
@@ -38,13 +40,13 @@ void raft_round_acknowledged(struct raft *raft, struct raft_peer *peer, uint64_t
     assert(raft->role == RAFT_LEADER);
     assert(round <= raft->round);
 
-    /* Answers overtake each other. */
+    /* Responses can arrive out of order. */
     if (round <= peer->acked_round) {
         return;
     }
     peer->acked_round = round;
-    /* The start of a round that is long past is forgotten: it proves leadership to a read that
-     * waits for it, but no lease. */
+    /* The start time of a very old round is no longer known. Such a round still confirms leadership
+     * for a waiting read, but it does not extend the lease. */
     if (raft->round - round < RAFT_ROUNDS_MAX) {
         const uint64_t started_ms = raft->round_started_ms[round % RAFT_ROUNDS_MAX];
         assert(started_ms >= peer->acked_sent_ms);
@@ -53,7 +55,7 @@ void raft_round_acknowledged(struct raft *raft, struct raft_peer *peer, uint64_t
     }
 }
 
-/* The newest round that a quorum has acknowledged; 0: none. */
+/* Returns the newest round that a quorum has acknowledged, or 0. */
 static uint64_t raft_round_quorum(const struct raft *raft)
 {
     uint64_t rounds[RAFT_SERVERS_MAX];
@@ -70,8 +72,9 @@ static uint64_t raft_round_quorum(const struct raft *raft)
     return raft_quorum_value(rounds, count);
 }
 
-/* When the newest round that a quorum has acknowledged was started, plus one; 0: none in this term.
- * A server that hears only itself counts as always acknowledged. */
+/* Returns one plus the start time of the newest round that a quorum has acknowledged. The leader
+ * counts as having acknowledged at `now_ms`. A voter that has acknowledged nothing in this term
+ * contributes `none_ms`. */
 static uint64_t raft_round_quorum_sent(const struct raft *raft, uint64_t now_ms, uint64_t none_ms)
 {
     uint64_t sent[RAFT_SERVERS_MAX];
@@ -103,7 +106,7 @@ uint64_t raft_check_quorum_due_ms(const struct raft *raft)
 {
     assert(raft->role == RAFT_LEADER);
 
-    /* A new leader, or a new quorum, has election_ms to be heard. */
+    /* After an election or a configuration change, the voters get election_ms to respond. */
     const uint64_t sent =
         raft_round_quorum_sent(raft, RAFT_NEVER_MS - 1, raft->quorum_since_ms + 1);
     if (sent == RAFT_NEVER_MS) {
@@ -132,8 +135,9 @@ void raft_read(struct raft *raft, uint64_t token, bool quorum)
         return;
     }
     assert(raft->waiting_count < RAFT_READS_MAX);
-    /* Not the current round, even if it is of this millisecond: its messages may be older than the
-     * read, and then their answers prove nothing about it. */
+    /* Wait for the next round, even if the current one started in this millisecond. Its requests
+     * may have been sent before the read arrived, so their responses prove nothing for this
+     * read. */
     raft->waiting[raft->waiting_count++] =
         (struct raft_waiting_read){.token = token, .quorum = quorum, .round = raft->round + 1};
 }
@@ -142,8 +146,8 @@ void raft_reads_release(struct raft *raft)
 {
     assert(raft->role == RAFT_LEADER);
 
-    /* Before an entry of our term is committed, our commit index may lag behind what an earlier
-     * leader has acknowledged (dissertation 6.4). */
+    /* Until an entry of the current term is committed, the commit index may be behind writes that
+     * an earlier leader acknowledged (dissertation 6.4). */
     if (raft->waiting_count == 0 || raft->commit_index < raft->own_term_index) {
         return;
     }
@@ -168,8 +172,8 @@ void raft_reads_start_round(struct raft *raft)
     if (raft->waiting_count == 0 || raft->waiting[raft->waiting_count - 1].round <= raft->round) {
         return;
     }
-    /* One round for reads at a time: those that come while it runs share the next. Should it be
-     * lost, the next heartbeat's round serves all. */
+    /* Only one read round is in flight at a time, and reads that arrive meanwhile share the next
+     * one. If the round is lost, the next heartbeat's round serves all of them. */
     if (raft->read_round <= raft_round_quorum(raft) || raft->read_round < raft->waiting[0].round) {
         raft_round_start(raft);
         raft->read_round = raft->round;

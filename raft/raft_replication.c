@@ -1,5 +1,5 @@
-/* Replication: the leader's requests and what it knows of its followers, the follower's side, and
- * commitment. Dissertation 3.5, 3.6.2, 10.2. */
+/* Log replication and commitment, on both the leader and the follower (dissertation 3.5, 3.6.2,
+ * 10.2). */
 
 #include "raft/raft_internal.h"
 
@@ -8,8 +8,8 @@
 
 /* --- follower --- */
 
-/* Whether our log has the entry that the request builds on. What is no longer in the log was
- * committed, so every leader has it. */
+/* Returns true if the log contains the request's previous entry. A compacted entry always matches,
+ * because it was committed and so every leader has it. */
 static bool raft_prev_matches(const struct raft *raft, const struct raft_message *message)
 {
     if (message->prev_index + 1 < raft->log.first_index) {
@@ -19,8 +19,9 @@ static bool raft_prev_matches(const struct raft *raft, const struct raft_message
            raft_log_term_at(&raft->log, message->prev_index) == message->prev_term;
 }
 
-/* How many of the request's entries are in our log already. The entry before our first one is
- * known, too: who has another one there would bring entries of terms that fall. */
+/* Returns how many of the request's leading entries are already in the log. The entry just before
+ * the log's first one is compared too, because a mismatch there could introduce decreasing
+ * terms. */
 static size_t raft_entries_known(const struct raft *raft, const struct raft_event *event)
 {
     size_t known = 0;
@@ -76,14 +77,14 @@ int raft_append_request_check(const struct raft *raft, const struct raft_event *
         return RAFT_EINVAL;
     }
     if (message->term < raft->term) {
-        return RAFT_OK; /* It is refused without a look at its entries. */
+        return RAFT_OK; /* The request will be rejected for its stale term. */
     }
     if (message->term == raft->term &&
         (raft->role == RAFT_LEADER || (raft->leader != 0 && raft->leader != message->from))) {
-        return RAFT_EINVAL; /* A term has one leader. */
+        return RAFT_EINVAL; /* A term has only one leader. */
     }
-    /* Every leader has what is committed, and a leader's log only grows. Who contradicts that is
-     * none of ours. */
+    /* Every leader has all committed entries, and a leader's log only grows. A request that
+     * contradicts either rule cannot come from a correct server. */
     raft_index certain_index = raft->commit_index;
     if (message->term == raft->term && raft->verified_index > certain_index) {
         certain_index = raft->verified_index;
@@ -95,7 +96,8 @@ int raft_append_request_check(const struct raft *raft, const struct raft_event *
     if (known == event->entry_count || event->entries[known].index > raft->log.last_index) {
         return RAFT_OK;
     }
-    /* A conflict. Of two configurations at most the newer one is uncommitted (4.1). */
+    /* The logs conflict. Only the newer of two configurations can be uncommitted (4.1), so the
+     * older one must not be truncated. */
     const raft_index conflict_index = event->entries[known].index;
     if (conflict_index <= certain_index || conflict_index <= raft->configuration_before.index) {
         return RAFT_EINVAL;
@@ -103,26 +105,27 @@ int raft_append_request_check(const struct raft *raft, const struct raft_event *
     return RAFT_OK;
 }
 
-/* Refuses a request of an earlier term, or one that does not fit our log. */
+/* Rejects a request that is from an earlier term or does not match the log. */
 static void raft_append_refuse(struct raft *raft, const struct raft_message *message)
 {
     struct raft_message *answer = raft_message_add(raft, RAFT_APPEND_RESPONSE, message->from);
 
     answer->granted = false;
     if (message->term < raft->term) {
-        /* Our term says it all. Not the round: the answer carries a later term than the request,
-         * and the same server may lead that one, too, counting other rounds. */
+        /* Send only the term. Do not echo the round: the sender may also lead the later term that
+         * this response carries, and would count the old round as an acknowledgement in that
+         * term. */
         return;
     }
     answer->round = message->round;
-    /* Our last entry whose term is not above prev_term's: between it and prev_index there is
-     * nothing that we can have in common, so whole terms are skipped in one turn (3.5). */
+    /* The hint is the last local entry whose term is at most prev_term. No entry between it and
+     * prev_index can match, so the leader can skip whole terms in one round trip (3.5). */
     answer->match_index = message->prev_index;
     answer->hint_index = raft_log_skip_back(&raft->log, message->prev_index, message->prev_term);
     answer->hint_term = raft_log_term_at(&raft->log, answer->hint_index);
 }
 
-/* What may be acknowledged: durable, and equal to the leader's log. */
+/* Returns the highest index that is durable and known to match the leader's log. */
 static raft_index raft_match_index(const struct raft *raft)
 {
     return raft->verified_index < raft->durable_index ? raft->verified_index : raft->durable_index;
@@ -154,7 +157,8 @@ void raft_append_request(struct raft *raft, const struct raft_event *event)
         return;
     }
 
-    /* Only a conflict truncates: a late, short request says nothing about what comes after it. */
+    /* Truncate only on a conflict. A delayed request with fewer entries says nothing about the
+     * entries that follow them. */
     const size_t known = raft_entries_known(raft, event);
     if (known < event->entry_count && event->entries[known].index <= raft->log.last_index) {
         raft_entries_truncate(raft, event->entries[known].index);
@@ -167,21 +171,22 @@ void raft_append_request(struct raft *raft, const struct raft_event *event)
     if (end_index > raft->verified_index) {
         raft->verified_index = end_index;
     }
-    /* Not up to our last entry: what follows the verified ones may be another leader's. */
+    /* Commit only up to verified_index, because later entries may come from another leader. */
     const raft_index commit_index =
         message->commit_index < raft->verified_index ? message->commit_index : raft->verified_index;
     if (commit_index > raft->commit_index) {
         assert(commit_index <= raft->log.last_index);
         raft->commit_index = commit_index;
     }
-    /* Entries are answered when they are durable, heartbeats at once, notices not at all. */
+    /* New entries are acknowledged once they are durable, and heartbeats immediately. A commit
+     * notice (round 0) gets no response. */
     if (event->entry_count == 0 && message->round == 0) {
         return;
     }
     if (event->entry_count == 0 || end_index <= raft->durable_index) {
         raft->ack_due = true;
     } else if (raft_match_index(raft) > raft->acked_index) {
-        /* What is durable of the entries before them is not worth a message of its own. */
+        /* Earlier entries will be acknowledged together with these, which saves a message. */
         raft->acked_index = raft_match_index(raft);
     }
 }
@@ -281,7 +286,7 @@ void raft_become_leader(struct raft *raft)
     raft->transfer_vote = false;
     raft->lease_given_up = false;
     assert(raft->transfer_to == 0);
-    /* Committing it commits all before it (3.6.2, 6.4). */
+    /* Committing this no-op also commits all earlier entries (3.6.2, 6.4). */
     const struct raft_entry noop = {
         .index = raft->log.last_index + 1, .term = raft->term, .type = RAFT_ENTRY_NOOP};
     raft_entry_append(raft, &noop);
@@ -305,7 +310,7 @@ static void raft_peer_inflight_add(struct raft *raft, struct raft_peer *peer, ra
     peer->inflight_count++;
 }
 
-/* Whether our log has what follows the peer's. */
+/* Returns true if the entry after the peer's match_index has not been compacted away. */
 static bool raft_peer_in_reach(const struct raft *raft, const struct raft_peer *peer)
 {
     return peer->match_index + 1 >= raft->log.first_index;
@@ -323,7 +328,8 @@ void raft_peers_compacted(struct raft *raft)
 {
     assert(raft->role == RAFT_LEADER);
 
-    /* Perhaps its log reaches that far by now; if not, its refusal tells. */
+    /* Probe at the new start of the log. The peer may have caught up that far; if not, its
+     * rejection triggers a snapshot. */
     for (size_t i = 0; i < raft->peer_count; i++) {
         if (raft->peers[i].next_index < raft->log.first_index &&
             raft->peers[i].state != RAFT_PEER_SNAPSHOT) {
@@ -338,7 +344,7 @@ static void raft_peer_granted(struct raft *raft, struct raft_peer *peer, raft_in
         peer->match_index = match_index;
     }
     if (!raft_peer_in_reach(raft, peer)) {
-        return; /* An answer from before the log was compacted. */
+        return; /* The response predates the log's compaction. */
     }
     if (peer->state != RAFT_PEER_REPLICATE) {
         peer->state = RAFT_PEER_REPLICATE;
@@ -358,14 +364,16 @@ static void raft_peer_refused(struct raft *raft, struct raft_peer *peer,
     const raft_index refused_index = message->match_index;
 
     if (peer->state == RAFT_PEER_SNAPSHOT) {
-        return; /* Heartbeats do not match until it has installed one. */
+        return; /* Heartbeats cannot match until the peer has installed a snapshot. */
     }
-    /* Late answers: to what has matched since, or to another probe than the one that is out. */
+    /* Ignore stale rejections, which refer to an index that has matched since or to an earlier
+     * probe. */
     if (refused_index <= peer->match_index || refused_index >= peer->next_index ||
         (peer->state == RAFT_PEER_PROBE && refused_index + 1 != peer->next_index)) {
         return;
     }
-    /* Our last entry whose term is not above the hint's: the counterpart of the follower's skip. */
+    /* Retry at the last local entry whose term is at most the hint's. This mirrors the skip in
+     * raft_append_refuse. */
     raft_index try_index = raft_log_skip_back(&raft->log, message->hint_index, message->hint_term);
     if (try_index >= refused_index) {
         try_index = refused_index - 1;
@@ -374,7 +382,7 @@ static void raft_peer_refused(struct raft *raft, struct raft_peer *peer,
         try_index = peer->match_index;
     }
     if (refused_index < raft->log.first_index) {
-        /* It lacks the entry before our first one. */
+        /* The peer lacks the entry just before the leader's log, so it needs a snapshot. */
         peer->state = RAFT_PEER_SNAPSHOT;
         peer->inflight_count = 0;
         peer->snapshot_due_ms = raft->now_ms;
@@ -389,10 +397,10 @@ static void raft_peer_refused(struct raft *raft, struct raft_peer *peer,
 int raft_append_response_check(const struct raft *raft, const struct raft_message *message)
 {
     if (raft->role != RAFT_LEADER || message->term != raft->term) {
-        return RAFT_OK; /* Nothing but the term is used. */
+        return RAFT_OK; /* Only the term will be used. */
     }
     if (message->round > raft->round || message->match_index > raft->log.last_index) {
-        return RAFT_EINVAL; /* An answer to what we never sent. */
+        return RAFT_EINVAL; /* The leader never sent such a request. */
     }
     return RAFT_OK;
 }
@@ -426,7 +434,7 @@ void raft_commit_advance(struct raft *raft)
     raft_index matches[RAFT_SERVERS_MAX];
     size_t count = 0;
     if (raft_configuration_is_voter(&raft->configuration, raft->options.id)) {
-        /* Like everyone, we count for what is on our disk (10.2). */
+        /* Like a follower, the leader counts only the entries that are on its disk (10.2). */
         matches[count++] = raft->durable_index;
     }
     for (size_t i = 0; i < raft->peer_count; i++) {
@@ -435,14 +443,14 @@ void raft_commit_advance(struct raft *raft)
         }
     }
     const raft_index index = raft_quorum_value(matches, count);
-    /* An entry of an earlier term can still be replaced although a quorum has it (3.6.2). */
+    /* An entry of an earlier term can still be replaced even if a quorum has it (3.6.2). */
     if (index > raft->commit_index && raft_log_term_at(&raft->log, index) == raft->term) {
         assert(index <= raft->log.last_index);
         raft->commit_index = index;
     }
 }
 
-/* Sends entries next_index..end_index, none if end_index is next_index - 1. */
+/* Sends entries next_index..end_index, or a heartbeat if end_index is next_index - 1. */
 static void raft_peer_send(struct raft *raft, struct raft_peer *peer, raft_index end_index)
 {
     assert(peer->next_index >= raft->log.first_index);
@@ -459,7 +467,7 @@ static void raft_peer_send(struct raft *raft, struct raft_peer *peer, raft_index
     peer->sent = true;
 }
 
-/* The last entry of the next batch for the peer. */
+/* Returns the last index of the next batch for the peer. */
 static raft_index raft_peer_batch_end(const struct raft *raft, const struct raft_peer *peer)
 {
     const raft_index first = peer->next_index;
@@ -469,7 +477,8 @@ static raft_index raft_peer_batch_end(const struct raft *raft, const struct raft
     if (last - first >= RAFT_APPEND_ENTRIES_MAX) {
         last = first + RAFT_APPEND_ENTRIES_MAX - 1;
     }
-    /* The host's log gets this step's entries only after the step, so the core measures those. */
+    /* The caller's log does not contain this step's entries yet, so the core measures them
+     * itself. */
     const raft_index fresh = raft->log.last_index + 1 - raft->entry_count;
     const size_t bytes_max = raft->options.append_bytes_max;
     raft_index end = first;
@@ -506,8 +515,8 @@ static void raft_peer_probe(struct raft *raft, struct raft_peer *peer)
     if (peer->probe_sent) {
         return;
     }
-    /* With entries, because most probes match. While there is no answer, heartbeats repeat it
-     * without them: the peer may be down. */
+    /* The first probe includes entries, because most probes match. Heartbeats repeat it without
+     * entries until the peer responds, since the peer may be down. */
     const raft_index end_index = peer->next_index <= raft->log.last_index
                                      ? raft_peer_batch_end(raft, peer)
                                      : raft->log.last_index;
@@ -515,11 +524,11 @@ static void raft_peer_probe(struct raft *raft, struct raft_peer *peer)
     peer->probe_sent = true;
 }
 
-/* Asks it to fetch our snapshot; again now and then, since asking may be lost, and fetching fail.
- */
+/* Asks the peer to fetch the leader's snapshot. Repeats the request every election_ms, because the
+ * request may be lost or the fetch may fail. */
 static void raft_peer_snapshot(struct raft *raft, struct raft_peer *peer)
 {
-    /* Heartbeats ask whether it has what lies before our first entry. */
+    /* Heartbeats test whether the peer has the entry just before the leader's log. */
     peer->next_index = raft->log.first_index;
     if (raft->now_ms < peer->snapshot_due_ms) {
         return;
@@ -548,7 +557,8 @@ void raft_replication_flush(struct raft *raft)
             break;
         case RAFT_PEER_REPLICATE:
             raft_peer_replicate(raft, peer);
-            /* Now, not with the next heartbeat: clients of that server wait for it. */
+            /* Announce a new commit index without waiting for the next heartbeat, because the
+             * follower's clients are waiting for it. */
             tell_commit = peer->told_commit_index < raft->commit_index;
             break;
         case RAFT_PEER_SNAPSHOT:
@@ -558,7 +568,8 @@ void raft_replication_flush(struct raft *raft)
         if (!peer->sent && (raft->broadcast_due || tell_commit)) {
             raft_peer_send(raft, peer, peer->next_index - 1);
             if (!raft->broadcast_due) {
-                raft->messages[raft->message_count - 1].round = 0; /* A notice. */
+                /* Send a commit notice, which needs no response. */
+                raft->messages[raft->message_count - 1].round = 0;
             }
         }
         peer->sent = false;

@@ -1,10 +1,10 @@
-/* Snapshots: the log's beginning moves, and followers that need what is gone fetch the state
- * instead. Dissertation 5.1 to 5.3. The file and its way to the follower are the host's.
+/* Log compaction and snapshot installation (dissertation 5.1 to 5.3). The caller writes and
+ * transfers the snapshot file.
  *
- * A follower in state SNAPSHOT is told again and again to fetch, and gets heartbeats all the time,
- * which it cannot match: the first that it does match, because it has installed some snapshot or
- * because late entries have closed the gap, ends the state. So nothing that is lost, late or given
- * up can leave it there. */
+ * The leader repeatedly asks a follower in state SNAPSHOT to fetch the snapshot, and keeps sending
+ * it heartbeats. The first heartbeat that matches the follower's log ends the state, whether the
+ * follower installed a snapshot or delayed entries closed the gap. A lost message or an abandoned
+ * fetch therefore cannot leave the follower stuck. */
 
 #include "raft/raft_internal.h"
 
@@ -32,16 +32,16 @@ bool raft_snapshot_wanted(const struct raft *raft, raft_index index, raft_term t
         term < raft_log_term_at(&raft->log, raft->commit_index)) {
         return false;
     }
-    /* Entries of our own may contradict it, and go; those that we have from the leader that we
-     * follow stay. If it is the leader that is wrong, because there is a later one already, that
-     * one will ask us to fetch again. */
+    /* The snapshot may replace conflicting entries, unless they were verified against the current
+     * leader. If that leader has already been deposed, the new leader will request the fetch
+     * again. */
     return term > raft->term || index > raft->verified_index ||
            raft_log_term_at(&raft->log, index) == term;
 }
 
-/* --- a follower is asked to fetch --- */
+/* --- snapshot requests --- */
 
-/* Whether everything up to the snapshot is in our log already. */
+/* Returns true if this server already has every entry that the snapshot covers. */
 static bool raft_snapshot_known(const struct raft *raft, raft_index index, raft_term term)
 {
     return index <= raft->commit_index ||
@@ -59,9 +59,9 @@ int raft_snapshot_request_check(const struct raft *raft, const struct raft_messa
     }
     if (message->term == raft->term &&
         (raft->role == RAFT_LEADER || (raft->leader != 0 && raft->leader != message->from))) {
-        return RAFT_EINVAL; /* A term has one leader. */
+        return RAFT_EINVAL; /* A term has only one leader. */
     }
-    /* What is committed is the same everywhere. */
+    /* Committed entries are identical on all servers. */
     if (message->prev_index <= raft->commit_index &&
         message->prev_index + 1 >= raft->log.first_index &&
         raft_log_term_at(&raft->log, message->prev_index) != message->prev_term) {
@@ -76,7 +76,7 @@ void raft_snapshot_request(struct raft *raft, const struct raft_message *message
         return;
     }
     if (raft_snapshot_known(raft, message->prev_index, message->prev_term)) {
-        /* A late request, or entries came after all. */
+        /* The request is stale, or the missing entries have arrived after all. */
         if (message->prev_index > raft->verified_index) {
             raft->verified_index = message->prev_index;
         }
@@ -84,14 +84,15 @@ void raft_snapshot_request(struct raft *raft, const struct raft_message *message
         return;
     }
     if (!raft_hard_state_durable(raft)) {
-        return; /* A snapshot without a term beside it is what a lost log looks like. Asked again.
-                 */
+        /* Wait until the term is durable. After a crash, a snapshot without a stored term would
+         * look like a lost log. The leader will repeat the request. */
+        return;
     }
     raft->snapshot_from = message->from;
     raft->snapshot_index = message->prev_index;
 }
 
-/* --- it has fetched --- */
+/* --- snapshot installation --- */
 
 int raft_snapshot_installed_check(const struct raft *raft, const struct raft_snapshot *snapshot)
 {
@@ -104,9 +105,10 @@ int raft_snapshot_installed_check(const struct raft *raft, const struct raft_sna
     return raft_snapshot_wanted(raft, snapshot->index, snapshot->term) ? RAFT_OK : RAFT_ESTALE;
 }
 
-/* The log goes on behind the snapshot: only what is in both is dropped (and not even written: the
- * host trims its log when it likes). A configuration behind the snapshot stays in force, and what
- * it would be rolled back to is the snapshot's, if that is the one before. */
+/* Handles a snapshot that matches the log by dropping only the entries that it covers. Nothing is
+ * written, because the caller trims its own log later. A configuration that is newer than the
+ * snapshot stays in effect, and the snapshot's configuration becomes its rollback target unless
+ * there is another one in between. */
 static void raft_snapshot_keep_suffix(struct raft *raft, const struct raft_snapshot *snapshot)
 {
     raft_log_compact(&raft->log, snapshot->index);
@@ -121,9 +123,9 @@ static void raft_snapshot_keep_suffix(struct raft *raft, const struct raft_snaps
     }
 }
 
-/* The log ends before the snapshot, or has another entry there: nothing of it stays. Nor does an
- * uncommitted configuration in it, whatever its index: quorums of it and of the cluster's might be
- * disjoint. */
+/* Discards the whole log, which ends before the snapshot or conflicts with it. An uncommitted
+ * configuration is discarded too, whatever its index, because its quorums might not overlap with
+ * those of the cluster's real configuration. */
 static void raft_snapshot_reset(struct raft *raft, const struct raft_snapshot *snapshot)
 {
     raft_log_reset(&raft->log, snapshot->index, snapshot->term);
@@ -131,7 +133,7 @@ static void raft_snapshot_reset(struct raft *raft, const struct raft_snapshot *s
     raft->configuration = *snapshot->configuration;
     memset(&raft->configuration_before, 0, sizeof(raft->configuration_before));
     raft->durable_index = snapshot->index;
-    /* Writes under way hold entries of the log that is gone. */
+    /* Pending writes contain entries of the discarded log. */
     for (size_t i = 0; i < raft->write_count; i++) {
         raft->writes[(raft->write_first + i) % RAFT_WRITES_MAX].end_index = 0;
     }
@@ -142,8 +144,8 @@ void raft_snapshot_installed(struct raft *raft, const struct raft_snapshot *snap
     assert(raft->role != RAFT_LEADER);
     assert(snapshot->index > raft->commit_index);
 
-    /* A candidate has asked for votes with the log that it had. Who has not heard a leader for long
-     * and had no vote waits for nothing any more, and may have one now. */
+    /* Restart the election timer in two cases. A candidate requested its votes with the old log. A
+     * non-voter has stopped its timer, but the snapshot may make it a voter. */
     if (raft->role != RAFT_FOLLOWER || raft->election_due_ms == RAFT_NEVER_MS) {
         raft_become_follower(raft, raft->term, 0);
         raft_election_timer_start(raft);
@@ -159,7 +161,7 @@ void raft_snapshot_installed(struct raft *raft, const struct raft_snapshot *snap
     raft->configuration_changed = true;
     raft->commit_index = snapshot->index;
     if (raft->verified_index < snapshot->index) {
-        raft->verified_index = snapshot->index; /* Committed, so every leader has it. */
+        raft->verified_index = snapshot->index; /* Every leader has the committed entries. */
     }
     raft->ack_due = true;
     assert(raft->configuration_before.count == 0 ||

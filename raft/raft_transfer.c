@@ -1,11 +1,13 @@
-/* Handing leadership over. Dissertation 3.10.
+/* Leadership transfer (dissertation 3.10).
  *
- * The leader takes no more proposals, lets replication bring the target to the end of its log, and
- * asks it (TIMEOUT_NOW) to campaign at once: without pre-vote, and with a mark on its requests that
- * makes voters forget that they hear a leader. That mark goes round what the lease rests on, and
- * the request may arrive at any later time, also long after the transfer was given up. So a leader
- * that has asked holds no lease for the rest of its term: its reads confirm leadership by a round
- * each. Proposals are taken again when the transfer has failed. */
+ * The leader stops accepting proposals, waits until the target has its whole log, and sends
+ * TIMEOUT_NOW. The target starts an election immediately, without a pre-vote. Its vote requests
+ * carry the `transfer` flag, which lets voters vote even though they still hear from the leader.
+ *
+ * That flag bypasses the rule on which the lease depends, and TIMEOUT_NOW may arrive long after the
+ * transfer was abandoned. A leader that has sent it therefore holds no lease for the rest of its
+ * term, and confirms every read with a quorum. If the transfer fails, the leader accepts proposals
+ * again. */
 
 #include "raft/raft_internal.h"
 
@@ -27,7 +29,7 @@ static bool raft_transfer_better(const struct raft_peer *peer, const struct raft
     if (peer->match_index != than->match_index) {
         return peer->match_index > than->match_index;
     }
-    /* While nothing is written, one that has just died lacks as little as the others. */
+    /* In an idle cluster, a server that has just died has the same match_index as the others. */
     return peer->answered_ms > than->answered_ms;
 }
 
@@ -41,9 +43,9 @@ static bool raft_transfer_avoided(const struct raft_event *event, raft_id id)
     return false;
 }
 
-/* The voter that lacks least, and among those the one that was heard last; NULL if none has
- * answered lately, or all of them need a snapshot first: that takes too long. `event` says whom to
- * avoid; NULL: nobody. */
+/* Returns the voter with the highest match_index, preferring the most recent response on a tie.
+ * Skips voters that have not responded recently, that need a snapshot (which would take too long),
+ * or that are in event->avoid. `event` may be NULL. Returns NULL if no voter qualifies. */
 static const struct raft_peer *raft_transfer_best(const struct raft *raft,
                                                   const struct raft_event *event)
 {
@@ -94,9 +96,10 @@ void raft_transfer(struct raft *raft, const struct raft_event *event)
     assert(raft->role == RAFT_LEADER);
 
     if (raft->transfer_to != 0) {
-        return; /* The same again does not get more time. */
+        return; /* Repeating the request does not extend the deadline. */
     }
-    /* Checked with the event. Time may have passed since, but not in favour of another answer. */
+    /* raft_transfer_check found a target, but the clock has advanced since then, so there may no
+     * longer be one. */
     const struct raft_peer *peer = raft_transfer_choose(raft, event);
     if (peer == NULL) {
         return;
@@ -123,8 +126,8 @@ void raft_transfer_removed(struct raft *raft)
         raft_configuration_is_voter(&raft->configuration, raft->options.id)) {
         return;
     }
-    /* This step's messages tell the others that the change is committed (4.2.2). One of them takes
-     * over at once rather than after a time-out. */
+    /* This step's messages tell the followers that the change is committed (4.2.2). Ask one of them
+     * to take over now instead of waiting for an election timeout. */
     const struct raft_peer *peer = raft_transfer_best(raft, NULL);
     if (peer != NULL && peer->match_index == raft->log.last_index) {
         raft_message_add(raft, RAFT_TIMEOUT_NOW, peer->id)->round = raft_round_now(raft);
@@ -140,11 +143,12 @@ void raft_transfer_flush(struct raft *raft)
         return;
     }
     const struct raft_peer *peer = raft_peer_find(raft, raft->transfer_to);
-    assert(peer != NULL); /* No change of configuration is taken meanwhile. */
+    assert(peer != NULL); /* The configuration cannot change during a transfer. */
     if (peer->match_index < raft->log.last_index) {
         return;
     }
-    /* Again with every heartbeat: it may be lost, or be overtaken, which makes it void. */
+    /* Resend with every heartbeat, because the message may be lost, and the target ignores it if a
+     * newer round arrives first. */
     raft_message_add(raft, RAFT_TIMEOUT_NOW, peer->id)->round = raft_round_now(raft);
     raft->transfer_send_ms = raft->now_ms + raft->options.heartbeat_ms;
     raft->lease_given_up = true;

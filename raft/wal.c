@@ -1,4 +1,4 @@
-/* The log's public face: everything here runs on the loop. */
+/* Implements the public functions of the Raft log. Everything here runs on the event loop. */
 
 #include "raft/wal.h"
 
@@ -90,7 +90,7 @@ int wal_init(struct wal *wal, const struct wal_options *options)
         (void)pthread_condattr_destroy(&attributes); /* Cannot fail. */
     }
     if (!made) {
-        (void)pthread_mutex_destroy(&wal->shared.lock); /* Cannot fail: unlocked. */
+        (void)pthread_mutex_destroy(&wal->shared.lock); /* Cannot fail on an unlocked mutex. */
         return WAL_ENOMEM;
     }
     return WAL_OK;
@@ -119,7 +119,7 @@ static int wal_open_dir(struct wal *wal, char *message)
     return WAL_OK;
 }
 
-/* The last two configurations of the log. */
+/* Loads the last two configurations in the log. */
 static int wal_open_configurations(struct wal *wal, const raft_index indexes[2], char *message)
 {
     for (size_t i = 0; i < 2; i++) {
@@ -164,8 +164,8 @@ void wal_deinit(struct wal *wal)
     const int fds[] = {wal->read_fd, wal->writer.fd, wal->writer.spare_fd, wal->lock_fd,
                        wal->dir_fd};
 
-    /* The window may still point into chunks that wait or are done: those lists free theirs only
-     * after the window let go. */
+    /* The window may still point into queued or finished chunks, so release it before freeing the
+     * lists. It frees only chunks marked durable, which are on no list. */
     for (struct wal_chunk *chunk = shared->done.head; chunk != NULL; chunk = chunk->next) {
         assert(!chunk->durable);
     }
@@ -224,7 +224,7 @@ int wal_open(const struct wal_options *options, struct wal **out, struct raft_st
     if (!wal->memory) {
         rc = wal_open_disk(wal, options->dir, message);
     }
-    /* Before the thread owns the writer's part; there are no writes yet that could change it. */
+    /* Read these before the writer thread starts and takes ownership of wal->writer. */
     const raft_term term = wal->writer.term;
     const raft_id vote = wal->writer.vote;
     if (rc == WAL_OK) {
@@ -266,7 +266,7 @@ void wal_close(struct wal *wal)
         enum wal_turn turn;
         do {
             turn = wal_writer_turn(wal);
-            assert(turn != WAL_TURN_IDLE); /* Nothing is waited for at the end. */
+            assert(turn != WAL_TURN_IDLE); /* The writer never waits once `stop` is set. */
         } while (turn != WAL_TURN_OVER);
     } else {
         int error = pthread_join(wal->thread, NULL);
@@ -301,7 +301,8 @@ void wal_abandon(struct wal *wal)
 
 /* --- writing --- */
 
-/* The bytes of the write's records, or 0 when it is beyond the limits (an empty write has 1). */
+/* Computes the encoded size of the write. Returns WAL_EINVAL if the write is too large or has an
+ * invalid entry type. */
 static int wal_write_measure(const struct wal_write *write, size_t *bytes)
 {
     uint64_t sum = 0;
@@ -323,7 +324,7 @@ static int wal_write_measure(const struct wal_write *write, size_t *bytes)
     return WAL_OK;
 }
 
-/* Encodes the write; the writer adds what depends on the place. */
+/* Encodes the write into a new chunk. The writer adds batch numbers and checksums later. */
 static struct wal_chunk *wal_write_encode(const struct wal *wal, const struct wal_write *write,
                                           size_t bytes)
 {
@@ -381,7 +382,7 @@ static struct wal_chunk *wal_write_encode(const struct wal *wal, const struct wa
     return chunk;
 }
 
-/* Drops durable entries up to `last` from memory, as long as it holds more than `bytes`. */
+/* Evicts durable entries up to `last` while the window holds more than `bytes` bytes. */
 static void wal_evict(struct wal *wal, raft_index last, size_t bytes)
 {
     struct wal_window *window = &wal->window;
@@ -392,8 +393,8 @@ static void wal_evict(struct wal *wal, raft_index last, size_t bytes)
     }
 }
 
-/* Takes back what the writer is done with, and keeps the window within its bound. False: the writer
- * has failed. */
+/* Reclaims the chunks that the writer has finished and shrinks the window to its limit. Returns
+ * false if the writer has failed. */
 static bool wal_collect(struct wal *wal)
 {
     (void)pthread_mutex_lock(&wal->shared.lock);
@@ -413,7 +414,7 @@ static bool wal_collect(struct wal *wal)
     return !failed;
 }
 
-/* Makes the entries readable. Room is reserved. */
+/* Makes the write's entries readable. The caller has reserved the space. */
 static void wal_write_publish(struct wal *wal, const struct wal_write *write,
                               struct wal_chunk *chunk)
 {
@@ -455,7 +456,7 @@ int wal_write(struct wal *wal, const struct wal_write *write)
     assert(write->truncate_from == 0 || write->truncate_from >= wal->first);
     assert(write->truncate_from <= wal->last + 1);
     assert(write->reset_index == 0 || write->truncate_from == 0);
-    /* Else a crash would leave neither the entries nor what they made. */
+    /* The snapshot must be durable first, or a crash could lose both it and the entries. */
     assert(write->reset_index <= wal->snapshot_index || wal->memory);
     if (!wal_collect(wal)) {
         return WAL_EIO;
@@ -472,7 +473,7 @@ int wal_write(struct wal *wal, const struct wal_write *write)
     if (chunk == NULL) {
         return WAL_ENOMEM;
     }
-    /* Before it is queued: from then on the chunk is the writer's as well. */
+    /* Publish the chunk before queueing it, because the writer may modify it from then on. */
     wal_write_publish(wal, write, chunk);
     atomic_fetch_add(&wal->shared.pending_bytes, bytes);
     (void)pthread_mutex_lock(&wal->shared.lock);
@@ -487,7 +488,7 @@ int wal_write(struct wal *wal, const struct wal_write *write)
 
 void wal_applied(struct wal *wal, raft_index index)
 {
-    (void)wal_collect(wal); /* The next write tells of a failure. */
+    (void)wal_collect(wal); /* The next write will report a writer failure. */
     wal_evict(wal, index, wal->options.cache_bytes / 16);
 }
 
@@ -495,7 +496,8 @@ void wal_uncork(struct wal *wal)
 {
     if (wal->corked) {
         wal->corked = false;
-        /* Without the lock: else the writer would wake only to wait for it. */
+        /* Signal without holding the lock, so that the writer does not wake up only to block on
+         * it. */
         (void)pthread_cond_signal(&wal->shared.wake);
     }
 }
@@ -520,7 +522,7 @@ static int wal_read_bytes(struct wal *wal, const struct wal_segment *segment, ui
     }
     if (wal->read_fd < 0 || wal->read_id != segment->id) {
         if (wal->read_fd >= 0) {
-            files->close(files->host, wal->read_fd); /* Only read from. */
+            files->close(files->host, wal->read_fd); /* The file was opened read-only. */
         }
         wal->read_fd = files->open(files->host, wal->dir_fd, name, WAL_FILE_READ);
         if (wal->read_fd < 0) {
@@ -592,8 +594,9 @@ int wal_entry(struct wal *wal, raft_index index, struct raft_entry *out)
     char message[WAL_ERROR_BYTES_MAX];
 
     assert(wal->magic == WAL_MAGIC);
-    if (wal->window.bytes > wal->options.cache_bytes) { /* Else it is not worth the lock. */
-        (void)wal_collect(wal);                         /* Reads go on after a failure. */
+    /* Take the lock only if there is something to evict. */
+    if (wal->window.bytes > wal->options.cache_bytes) {
+        (void)wal_collect(wal); /* Reads still work after a writer failure. */
     }
     if (index < wal->first || index > wal->last) {
         return WAL_ENOTFOUND;
@@ -658,7 +661,7 @@ uint64_t wal_disk_bytes(const struct wal *wal)
 
 uint64_t wal_oldest_us(const struct wal *wal)
 {
-    /* The lock is no part of what the caller sees of the log. */
+    /* Cast away const to take the lock, which does not change the log's visible state. */
     struct wal_shared *shared = (struct wal_shared *)(uintptr_t)&wal->shared;
 
     (void)pthread_mutex_lock(&shared->lock);
@@ -705,7 +708,7 @@ int wal_reset(struct wal *wal, uint64_t sequence, raft_index index, raft_term te
     return wal_write(wal, &write);
 }
 
-/* The log begins at `first` now. */
+/* Advances the start of the log to `first`. */
 static void wal_trim_to(struct wal *wal, raft_index first)
 {
     if (first <= wal->first) {

@@ -1,14 +1,16 @@
 #ifndef RAFT_WAL_H
 #define RAFT_WAL_H
 
-/* The Raft log on disk: segment files with entries, term and vote as records of one log, written by
- * a thread of its own with group commit (whatever is queued while one sync runs is the next batch).
- * A window of recent entries is kept in memory; older ones are read back from their segments.
+/* The write-ahead log stores Raft entries, the term and the vote as records in segment files. A
+ * dedicated writer thread uses group commit: everything that is queued during one sync forms the
+ * next batch. Recent entries are cached in memory, and older ones are read from their segments.
+ * docs/internals/wal-format.md describes the format.
  *
- * All functions are called from one thread (the loop); only `on_durable`, `on_failed` and `on_full`
- * run on the writer's. A stepped log has no thread: its caller does the writer's work bit by bit
- * with wal_step, and with other files beneath it (wal_options.files) the whole log is a function of
- * what it is given. Layout of segments and records: docs/internals/wal-format.md. */
+ * Call all functions from one thread, the event loop. The callbacks in `struct wal_options` run on
+ * the writer thread.
+ *
+ * A stepped log has no writer thread; the caller does the writer's work by calling wal_step. With a
+ * simulated file system (wal_options.files), a stepped log is fully deterministic. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -20,174 +22,201 @@
 enum wal_error {
     WAL_OK = 0,
     WAL_ENOMEM = -1,
-    WAL_EIO = -2,       /* the system call's error is in the message */
-    WAL_ECORRUPT = -3,  /* damage before the tail; message names file and offset */
+    WAL_EIO = -2,       /* a system call failed; the message has the details */
+    WAL_ECORRUPT = -3,  /* corruption before the last batch; the message names file and offset */
     WAL_ELOCKED = -4,   /* another process has the directory open */
-    WAL_EFORMAT = -5,   /* written by a newer version */
-    WAL_ENOTFOUND = -6, /* index outside of the log */
-    WAL_EINVAL = -7,    /* a write beyond WAL_WRITE_BYTES_MAX or with an entry type out of 1..255 */
-    WAL_EAGAIN = -8,    /* no descriptor or no memory to read an old segment: try again later */
+    WAL_EFORMAT = -5,   /* the log was written by a newer version */
+    WAL_ENOTFOUND = -6, /* the index is not in the log */
+    WAL_EINVAL = -7, /* a write exceeds WAL_WRITE_BYTES_MAX or has an entry type outside 1..255 */
+    WAL_EAGAIN = -8, /* out of file descriptors or memory for a read; try again later */
 };
+/* Returns a static description of a wal_error. */
 const char *wal_strerror(int code);
 
 enum {
+    /* Size of an error message buffer, including the NUL. */
     WAL_ERROR_BYTES_MAX = 512,
-    WAL_WRITE_BYTES_MAX = 64 * 1024 * 1024, /* one write on disk: 32 bytes an entry, and payloads */
-    WAL_SEGMENT_BYTES_MIN = 8 * 1024,       /* smaller and larger options are brought into range */
+    /* Size of one write on disk, counting 32 bytes per record plus the payloads. */
+    WAL_WRITE_BYTES_MAX = 64 * 1024 * 1024,
+    /* Smallest segment size. A smaller segment_bytes is raised to this. */
+    WAL_SEGMENT_BYTES_MIN = 8 * 1024,
+    /* Largest segment size. A larger segment_bytes is lowered to this. */
     WAL_SEGMENT_BYTES_MAX = 1024 * 1024 * 1024,
 };
 
 struct wal_options {
-    const char *dir;      /* created if missing; NULL: in memory only (-dev) */
-    size_t segment_bytes; /* preallocated; 0: 64 MiB. Smaller in tests */
-    size_t cache_bytes;   /* payload bytes of recent entries kept in memory; 0: 16 MiB */
+    const char *dir;      /* created if missing; NULL keeps the log in memory only (-dev) */
+    size_t segment_bytes; /* preallocated size of a segment; 0 selects 64 MiB */
+    size_t cache_bytes;   /* size of the cache of recent entries; 0 selects 16 MiB */
     void *host;
-    /* on_durable is required, on_failed and on_full may be NULL.
-     * Writer thread: writes up to `sequence` are durable. Must only pass it on (e.g.
-     * uv_async_send). */
+    /* Reports that all writes up to `sequence` are durable. It runs on the writer thread and must
+     * only forward the notification, for example with uv_async_send. This callback is required; the
+     * others may be NULL. */
     void (*on_durable)(void *host, uint64_t sequence);
-    /* Writer thread: writing or syncing failed; the log takes nothing more. A failed sync is final
-     * (the page cache cannot be trusted after one), so the host must stop the process. ENOSPC when
-     * a segment is made is not final: the writer retries until there is space, calling
-     * `on_full(host, true)` when it starts to and `on_full(host, false)` when it is over. It starts
-     * to when the spare segment cannot be replaced, so what is left of the current one can still
-     * take votes and terms. A message is valid for the call. */
+    /* on_failed reports that a write or sync failed and that the log accepts no more writes. The
+     * caller must stop the process, because the page cache cannot be trusted after a failed sync.
+     * `message` is valid during the call.
+     *
+     * A full disk is not fatal. The writer calls on_full with true, retries until there is space,
+     * and then calls it with false. It reports a full disk as soon as it cannot create the next
+     * spare segment, when the current segment can usually still store terms and votes.
+     *
+     * Both callbacks run on the writer thread. */
     void (*on_failed)(void *host, const char *message);
     void (*on_full)(void *host, bool full);
-    /* Writer thread, NULL or: a batch of so many entries and bytes was synced, which took that
-     * long.
-     */
+    /* Reports the sync time and size of each batch. It runs on the writer thread. */
     void (*on_synced)(void *host, uint64_t sync_us, size_t entries, size_t bytes);
-    const struct wal_files *files; /* borrowed until wal_close; NULL: the real ones */
-    bool stepped;                  /* no thread: see wal_step */
-    uint32_t full_retry_ms;        /* between attempts while the disk is full; 0: 500 */
-    uint32_t idle_ms;              /* silence before the last batch is marked as synced; 0: 100 */
+    const struct wal_files *files; /* borrowed until wal_close; NULL selects wal_files_default */
+    bool stepped;                  /* run without a writer thread; see wal_step */
+    uint32_t full_retry_ms;        /* retry interval while the disk is full; 0 selects 500 */
+    uint32_t idle_ms; /* idle time before the last batch is marked as synced; 0 selects 100 */
 };
 
 struct wal;
 
-/* Opens or creates; recovers: cuts off a torn tail (never acknowledged), refuses damage before it.
- * `*state` (term, vote, indexes, runs, configurations) is valid until wal_close, except that its
- * runs and configurations are only valid until the first wal_write; commit_index is 0. On failure
- * `message` (WAL_ERROR_BYTES_MAX bytes) says what failed, on what, and what to do. */
+/* Opens or creates the log and recovers its state. Recovery discards an incomplete last batch,
+ * which was never acknowledged, and fails on any earlier corruption. The caller releases `*out`
+ * with wal_close.
+ *
+ * `*state` receives the recovered state, with commit_index 0. Its runs and configurations belong to
+ * the log and are valid until the first wal_write.
+ *
+ * Returns WAL_ENOMEM, WAL_EIO, WAL_ECORRUPT, WAL_ELOCKED, WAL_EFORMAT or WAL_EAGAIN on failure,
+ * with an explanation for the operator in `message` (WAL_ERROR_BYTES_MAX bytes). */
 int wal_open(const struct wal_options *options, struct wal **out, struct raft_state *state,
              char *message);
 
-/* What one turn of the core wants to be durable; mirrors struct raft_update. */
+/* The changes from one Raft step that must become durable. It mirrors struct raft_update. */
 struct wal_write {
-    uint64_t sequence; /* rises with every write */
+    uint64_t sequence; /* must increase with every write */
     bool hard_state_changed;
     raft_term term;
     raft_id vote;
-    /* != 0: drop the whole log first and begin anew behind this index, whose entry has this term;
-     * then truncate_from is 0. See wal_reset. */
+    /* If not 0, drop the whole log first and restart it after this index, whose entry has the term
+     * reset_term. truncate_from must be 0 in that case. See wal_reset. */
     raft_index reset_index;
     raft_term reset_term;
     raft_index truncate_from;
-    const struct raft_entry *entries; /* borrowed for the call: payloads are copied */
+    const struct raft_entry *entries; /* borrowed for the call; payloads are copied */
     size_t entry_count;
-    bool corked; /* more may follow at once: the writer may sleep on until wal_uncork */
+    bool corked; /* more writes follow, so do not wake the writer until wal_uncork */
 };
 
-/* Queues the write for the writer thread and makes its entries readable at once. Never waits for
- * the disk. Entries must follow the log's last one (or begin at `truncate_from`), and
- * `truncate_from` must not be below the first index: asserted, since the core answers for it.
- * WAL_ENOMEM, WAL_EINVAL: nothing was queued. After on_failed: WAL_EIO. */
+/* Queues the write for the writer thread and makes its entries readable immediately. Never waits
+ * for the disk. The entries must follow the log's last entry or begin at `truncate_from`, which
+ * must not be below the first index. Both are asserted, because the Raft core guarantees them.
+ * Returns WAL_ENOMEM, WAL_EINVAL, or WAL_EIO if the writer has failed; nothing is queued in these
+ * cases. */
 int wal_write(struct wal *wal, const struct wal_write *write);
-/* Wakes the writer for the corked writes, so that they share one sync. */
+/* Wakes the writer for the corked writes, which then share one sync. Cannot fail. */
 void wal_uncork(struct wal *wal);
-/* The entries up to `index` will hardly be read again: they keep a sixteenth of cache_bytes. */
+/* Reports that the entries up to `index` are applied and unlikely to be read again. They are
+ * evicted from the cache until it is down to a sixteenth of cache_bytes. Cannot fail. */
 void wal_applied(struct wal *wal, raft_index index);
 
-/* Reads one entry, from memory or from disk. `*out` (with its payload) is valid until the next call
- * of any wal function. WAL_ENOTFOUND, WAL_EIO, WAL_ECORRUPT; WAL_EAGAIN: not for an entry of the
- * segment that was read last, unless it is larger than all before. */
+/* Reads one entry from the cache or from disk. The payload belongs to the log and is valid until
+ * the next call to any wal function. Returns WAL_ENOTFOUND, WAL_EIO, WAL_ECORRUPT or WAL_EAGAIN on
+ * failure. WAL_EAGAIN cannot occur for an entry in the most recently read segment, unless the entry
+ * is larger than any read before. */
 int wal_entry(struct wal *wal, raft_index index, struct raft_entry *out);
 
-/* For raft_options.batch_end: `host` is the wal. */
+/* Implements raft_options.batch_end; the first argument is the struct wal. The entries first..last
+ * must be in the log. Does no I/O and cannot fail. */
 raft_index wal_batch_end(void *host, raft_index first, raft_index last, size_t bytes_max);
 
+/* Returns the index of the first entry, or of the next entry if the log is empty. */
 raft_index wal_first_index(const struct wal *wal);
+/* Returns the index of the last entry, durable or not, or wal_first_index() - 1 if there is
+ * none. */
 raft_index wal_last_index(const struct wal *wal);
-/* Bytes queued and not yet durable, for back-pressure; and bytes on disk. */
+/* Returns the number of bytes that are queued but not yet durable, for back-pressure. */
 size_t wal_pending_bytes(const struct wal *wal);
+/* Returns the allocated size in bytes of all segments, including the spare one. */
 uint64_t wal_disk_bytes(const struct wal *wal);
-/* How long the oldest write that is not yet durable has waited, in microseconds; 0: none does. A
- * disk that has stopped answering shows here, since nothing else comes from the writer then. */
+/* Returns how many microseconds the oldest pending write has waited, or 0 if there is none. This is
+ * the only way to detect a hung disk, because a blocked writer calls no callbacks. */
 uint64_t wal_oldest_us(const struct wal *wal);
 
-/* What the writer has done since wal_open. In the histograms, [i] counts values below 2^i and not
- * below 2^(i-1); the last one takes what is larger, too. */
+/* Number of buckets in a histogram. Bucket i counts values in [2^(i-1), 2^i), and the last bucket
+ * also counts all larger values. */
 enum { WAL_HISTOGRAM_SIZE = 24 };
+/* The writer's statistics since wal_open. */
 struct wal_stats {
-    uint64_t batches; /* each synced once */
+    uint64_t batches; /* each batch takes one sync */
     uint64_t entries;
     uint64_t bytes;
-    uint64_t sync_us; /* all syncs of batches together */
+    uint64_t sync_us; /* total time spent syncing batches */
     uint64_t sync_us_max;
     uint64_t sync_us_histogram[WAL_HISTOGRAM_SIZE];
     uint64_t batch_entries_histogram[WAL_HISTOGRAM_SIZE];
 };
-/* Any thread. */
+/* Copies the statistics to `*out`. May be called from any thread. */
 void wal_stats(const struct wal *wal, struct wal_stats *out);
 
-/* Bytes of a torn batch that recovery cut off the tail; 0 after a clean stop. For the host's log.
- */
+/* Returns how many bytes of an incomplete batch recovery discarded, so that the caller can log it.
+ * Returns 0 after a clean shutdown. */
 uint64_t wal_cut_bytes(const struct wal *wal);
 
-/* Says that a snapshot of the state up to `index`, whose entry has `term`, is on disk: synced,
- * under its final name, the folder synced, too. Entries up to there are no longer needed after a
- * crash; wal_trim and wal_reset demand it. After wal_open the log knows of none: the host says it
- * again for the newest valid one. Older ones than said before change nothing. */
+/* Reports that a snapshot up to `index`, whose entry has `term`, is durable: the file is synced,
+ * has its final name, and its directory is synced. wal_trim and wal_reset may drop entries only
+ * after this call. The log does not persist this information, so call it again after wal_open for
+ * the newest valid snapshot. A lower index than before is ignored. Cannot fail. */
 void wal_snapshot_synced(struct wal *wal, raft_index index, raft_term term);
 
-/* Begins the log anew behind a snapshot that is ahead of it, or that contradicts it: all entries
- * are dropped, the next one is `index` + 1, term and vote stay. The snapshot must have been told to
- * wal_snapshot_synced: asserted. A write like any other: queued, durable in the order of
- * `sequence`, and after a crash either all of the old log is there or the new one. Old segments
- * are deleted when the reset is durable. Errors as wal_write. */
+/* Restarts the log after a snapshot that is ahead of it or conflicts with it. All entries are
+ * dropped, the next index is `index` + 1, and the term and vote are kept. The snapshot must have
+ * been reported with wal_snapshot_synced (asserted).
+ *
+ * The reset is queued like any other write and becomes durable in `sequence` order. A crash leaves
+ * either the complete old log or the new one. The old segments are deleted once the reset is
+ * durable. Returns the same errors as wal_write. */
 int wal_reset(struct wal *wal, uint64_t sequence, raft_index index, raft_term term);
 
-/* How a log just opened and the newest snapshot on disk (index and term of its last entry; 0 and 0:
- * there is none) fit together. */
+/* How a newly opened log relates to the newest snapshot on disk. */
 enum wal_fit {
-    WAL_FITS = 1,        /* the log goes on from the snapshot, or holds what it is of */
-    WAL_FIT_RESET,       /* it ends before the snapshot or contradicts it: wal_reset_closed */
-    WAL_FIT_NO_SNAPSHOT, /* it begins behind the snapshot: a newer one is missing. Do not start */
-    WAL_FIT_NO_LOG,      /* there is a snapshot, but the log, and with it the vote, is lost: this
-                          * server must not vote under its old id */
+    WAL_FITS = 1, /* the log continues from the snapshot or contains its last entry */
+    /* The log ends before the snapshot or conflicts with it. Call wal_reset_closed. */
+    WAL_FIT_RESET,
+    /* There is a gap between the snapshot and the log, so a newer snapshot is missing. The server
+     * must not start. */
+    WAL_FIT_NO_SNAPSHOT,
+    /* There is a snapshot, but the log is lost, and with it the stored vote. The server must not
+     * vote under its old id. */
+    WAL_FIT_NO_LOG,
 };
+/* Compares the state from wal_open with the snapshot whose last entry has `index` and `term`. Pass
+ * 0 for both if there is no snapshot. Cannot fail. */
 enum wal_fit wal_fit(const struct raft_state *state, raft_index index, raft_term term);
 
-/* wal_reset on a log that is not open, for a start: what a crash kept a server from doing after the
- * snapshot was durable. A stored term below `term` becomes `term`, without a vote. Of the options
- * `dir`, `segment_bytes`, `files` and `stepped` are used. Waits until it is durable. Errors as
- * wal_open. */
+/* Opens the log, resets it as wal_reset does, waits until the reset is durable, and closes it. Use
+ * this at startup if the server crashed between storing a snapshot and resetting its log. A stored
+ * term below `term` becomes `term`, with no vote. Only the options `dir`, `segment_bytes`, `files`
+ * and `stepped` are used. Reports errors as wal_open does. */
 int wal_reset_closed(const struct wal_options *options, raft_index index, raft_term term,
                      char *message);
 
-/* Forgets entries below `index` (they are in a synced snapshot, see wal_snapshot_synced: asserted;
- * or this log is in memory only and they are applied): whole segments are deleted, never the one
- * that holds `index` or later ones.
- * The files are deleted by the writer thread; a failure there ends in on_failed. An index beyond
- * the log's end counts as its end. WAL_ENOMEM, WAL_EIO after on_failed: nothing is forgotten. */
+/* Drops the segments that contain only entries below `index`. An index beyond the end of the log is
+ * treated as the end. The entries must be covered by wal_snapshot_synced (asserted); an in-memory
+ * log only requires them to be applied. The writer thread deletes the files later and reports a
+ * failure through on_failed. If the writer has already failed, drops nothing and returns WAL_EIO
+ * with an explanation in `message` (WAL_ERROR_BYTES_MAX bytes). */
 int wal_trim(struct wal *wal, raft_index index, char *message);
 
-/* For a stepped log: does the next thing that the writer thread would do (delete what was trimmed,
- * make the spare segment, write and sync one batch, mark the last one as synced) and calls
- * on_durable, on_failed and on_full from here; they must not call the log. False: there is nothing
- * to do now, or on_failed was called; what waits for a time is due at wal_step_due_us of the files'
- * clock (UINT64_MAX: none does). */
+/* Performs the writer's next task on a stepped log: deleting trimmed segments, creating the spare
+ * segment, writing and syncing one batch, or marking the last batch as synced. The callbacks run
+ * inside this call and must not call back into the log. Returns false if there is nothing to do now
+ * or the writer has failed. */
 bool wal_step(struct wal *wal);
+/* Returns when a stepped log next has timed work for wal_step, in microseconds on the clock of
+ * wal_options.files. Returns UINT64_MAX if it has none. */
 uint64_t wal_step_due_us(const struct wal *wal);
 
-/* For a stepped log: lets go of everything without writing anything, as a process does that is
- * killed. Accepts NULL. */
+/* Frees a stepped log without writing anything, as if the process had been killed. Accepts NULL. */
 void wal_abandon(struct wal *wal);
 
-/* Waits until everything queued is durable, stops the thread, closes. Accepts NULL. While the disk
- * is full it tries once more and then gives up what is queued (never reported durable), which
- * on_failed is told. */
+/* Waits until all queued writes are durable, stops the writer thread and frees the log. Accepts
+ * NULL. If the disk is full, it retries once, then discards the queued writes without reporting
+ * them durable and calls on_failed. */
 void wal_close(struct wal *wal);
 
 #endif

@@ -1,4 +1,5 @@
-/* The real files: thin covers of the system calls, with errors as return values. */
+/* The default struct wal_files: thin wrappers around system calls that return errors as negative
+ * errno values. */
 
 #include "raft/wal_file.h"
 
@@ -14,9 +15,9 @@
 #include <time.h>
 #include <unistd.h>
 
-/* --- folders --- */
+/* --- directories --- */
 
-/* The name of a new folder is durable when the folder above is. */
+/* Syncs the parent of `path`, which makes the name of a new directory durable. */
 static int file_parent_sync(const char *path)
 {
     char *parent;
@@ -33,7 +34,7 @@ static int file_parent_sync(const char *path)
     if (fsync(fd) != 0) {
         error = -errno;
     }
-    (void)close(fd); /* Only synced through. */
+    (void)close(fd); /* Nothing was written through this descriptor. */
     return error;
 }
 
@@ -65,7 +66,7 @@ static int file_dir_list(void *host, int dir, bool (*on_name)(void *context, con
     DIR *stream = fdopendir(fd);
     if (stream == NULL) {
         error = -errno;
-        (void)close(fd); /* Only read from. */
+        (void)close(fd); /* The directory was opened read-only. */
         return error;
     }
     for (;;) {
@@ -79,7 +80,7 @@ static int file_dir_list(void *host, int dir, bool (*on_name)(void *context, con
             break;
         }
     }
-    (void)closedir(stream); /* Only read from. */
+    (void)closedir(stream); /* The directory was opened read-only. */
     return error;
 }
 
@@ -185,16 +186,16 @@ static int file_fdatasync(void *host, int file)
 static void file_forget(void *host, int file)
 {
     (void)host;
-    (void)posix_fadvise(file, 0, 0, POSIX_FADV_DONTNEED); /* Only advice. */
+    (void)posix_fadvise(file, 0, 0, POSIX_FADV_DONTNEED); /* The call is only advisory. */
 }
 
 static void file_close(void *host, int handle)
 {
     (void)host;
-    (void)close(handle); /* What matters was synced, what was not is not promised. */
+    (void)close(handle); /* All data that must be durable has already been synced. */
 }
 
-/* --- time and chance --- */
+/* --- clock and random numbers --- */
 
 static uint64_t file_now_us(void *host)
 {
@@ -212,7 +213,8 @@ static int file_random(void *host, void *out, size_t bytes)
     if (got < 0) {
         return -errno;
     }
-    return got == (ssize_t)bytes ? 0 : -EIO; /* Up to 256 bytes come whole. */
+    /* getrandom never returns a short result for up to 256 bytes. */
+    return got == (ssize_t)bytes ? 0 : -EIO;
 }
 
 const struct wal_files wal_files_default = {

@@ -1,13 +1,13 @@
 #ifndef RAFT_WAL_FILE_H
 #define RAFT_WAL_FILE_H
 
-/* What the log needs of a file system, of a clock and of chance, as a table of functions: the real
- * ones by default, others where tests want faults or a simulator owns the disk and the time.
+/* The file system, clock and random number functions that the log uses. The default table makes
+ * real system calls; tests and the simulator substitute their own.
  *
- * Files and folders are named by handles, numbers >= 0 that `close` ends. All functions that return
- * int or ssize_t give 0, a handle or a count, or a negative errno. The log calls from the loop
- * and from its writer thread at the same time, unless it is stepped (wal_options.stepped): then
- * from its caller only. */
+ * Files and directories are identified by handles >= 0, which `close` releases. Functions that
+ * return int or ssize_t return 0, a handle or a count on success, and a negative errno on failure.
+ * The event loop and the writer thread call these functions concurrently, unless the log is stepped
+ * (wal_options.stepped). */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -16,27 +16,27 @@
 #include <sys/uio.h>
 
 enum wal_file_mode {
-    WAL_FILE_READ = 1, /* must exist */
-    WAL_FILE_WRITE,    /* must exist; read and written */
-    WAL_FILE_CREATE,   /* must not exist (-EEXIST); read and written */
+    WAL_FILE_READ = 1, /* read-only; the file must exist */
+    WAL_FILE_WRITE,    /* read-write; the file must exist */
+    WAL_FILE_CREATE,   /* read-write; fails with -EEXIST if the file exists */
 };
 
 struct wal_files {
     void *host;
 
-    /* --- folders --- */
+    /* --- directories --- */
 
-    /* Opens the folder; when it is missing makes it, and its name durable. */
+    /* Opens the directory. If it is missing, creates it and makes its name durable. */
     int (*dir_open)(void *host, const char *path);
-    /* Calls back with every name in it, in any order, until that returns false. */
+    /* Calls on_name for each name in the directory, in any order, until it returns false. */
     int (*dir_list)(void *host, int dir, bool (*on_name)(void *context, const char *name),
                     void *context);
-    /* Makes what was created, renamed and deleted in it durable. */
+    /* Makes all creations, renames and deletions in the directory durable. */
     int (*dir_sync)(void *host, int dir);
-    /* Makes the file if it is missing and locks it against other processes, until its handle,
-     * which is returned, is closed. -EWOULDBLOCK: somebody else has the lock. */
+    /* Creates the file if necessary, locks it and returns its handle. Closing the handle releases
+     * the lock. Returns -EWOULDBLOCK if another process holds the lock. */
     int (*lock)(void *host, int dir, const char *name);
-    /* Replaces `to` in one step. */
+    /* Replaces `to` atomically. */
     int (*rename)(void *host, int dir, const char *from, const char *to);
     int (*unlink)(void *host, int dir, const char *name);
 
@@ -44,26 +44,26 @@ struct wal_files {
 
     int (*open)(void *host, int dir, const char *name, enum wal_file_mode mode);
     int (*size)(void *host, int file, uint64_t *bytes);
-    /* May read or write less than asked; 0 is the end of the file. */
+    /* Both may transfer fewer bytes than requested. pread returns 0 at the end of the file. */
     ssize_t (*pread)(void *host, int file, void *out, size_t bytes, uint64_t offset);
     ssize_t (*pwritev)(void *host, int file, const struct iovec *iov, int count, uint64_t offset);
-    /* Gives bytes 0..bytes-1 of the file room on the disk, as zeros where nothing was written. */
+    /* Allocates disk space for the first `bytes` bytes. Unwritten parts read as zeros. */
     int (*allocate)(void *host, int file, uint64_t bytes);
-    /* Never repeated by the log: after a failed one nothing is known. */
+    /* The log never retries a failed sync, because the file's contents are unknown afterwards. */
     int (*fdatasync)(void *host, int file);
-    /* Advice: what is in memory of the file need not stay there, so that reading asks the disk. */
+    /* Advises the kernel to drop the file's cached pages, so that reads go to the disk. */
     void (*forget)(void *host, int file);
     void (*close)(void *host, int handle);
 
-    /* --- time and chance --- */
+    /* --- clock and random numbers --- */
 
-    /* Of a clock that never goes back. With a writer thread it must be CLOCK_MONOTONIC. */
+    /* Reads a monotonic clock, which must be CLOCK_MONOTONIC if there is a writer thread. */
     uint64_t (*now_us)(void *host);
-    /* `bytes` is at most 256. */
+    /* Fills `out` with at most 256 random bytes. */
     int (*random)(void *host, void *out, size_t bytes);
 };
 
-/* The system calls. */
+/* The implementation that makes real system calls. */
 extern const struct wal_files wal_files_default;
 
 #endif

@@ -1,4 +1,5 @@
-/* The bytes of headers and records: docs/internals/wal-format.md. Numbers are little-endian. */
+/* Encodes and decodes segment headers and records, as described in docs/internals/wal-format.md.
+ * All numbers are little-endian. */
 
 #include <assert.h>
 #include <string.h>
@@ -39,7 +40,7 @@ int wal_header_decode(const struct crc32c *crc32c, const uint8_t *bytes, size_t 
     if (size < WAL_HEADER_BYTES || memcmp(bytes, wal_magic, sizeof(wal_magic)) != 0) {
         return WAL_ECORRUPT;
     }
-    /* Before the checksum: a newer version may have put it elsewhere. */
+    /* Check the version first, because a newer format may store the checksum elsewhere. */
     if (wal_get_u32(bytes + 8) > WAL_FORMAT_VERSION) {
         return WAL_EFORMAT;
     }
@@ -58,7 +59,7 @@ int wal_header_decode(const struct crc32c *crc32c, const uint8_t *bytes, size_t 
         .vote = wal_get_u64(bytes + 56),
         .prev_end = wal_get_u64(bytes + 64),
     };
-    /* The largest that is ever made: the option's bound, or one write alone in its segment. */
+    /* A segment can exceed the configured size when it holds a single large write. */
     if (header.version == 0 || header.id == 0 || header.next == 0 ||
         header.bytes < WAL_SEGMENT_BYTES_MIN || header.bytes % WAL_ALIGN_BYTES != 0 ||
         header.bytes > (uint64_t)WAL_SEGMENT_BYTES_MAX + WAL_WRITE_BYTES_MAX) {

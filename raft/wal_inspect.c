@@ -1,5 +1,4 @@
-/* Recovery on a log that it may not change: the same code reads, with system calls that only
- * pretend to write. */
+/* Inspects a log by running the normal recovery code with file functions that ignore all writes. */
 
 #include "raft/wal_inspect.h"
 
@@ -17,10 +16,10 @@ struct wal_inspect {
     const struct wal_inspect_options *options;
     FILE *out;
     uint64_t segments;
-    uint64_t entries; /* records of entries, those that were dropped later, too */
+    uint64_t entries; /* entry records seen, including those that were truncated later */
 };
 
-/* --- system calls that pretend --- */
+/* --- file functions that change nothing --- */
 
 static int inspect_dir_open(void *host, const char *path)
 {
@@ -75,7 +74,7 @@ static int inspect_unlink(void *host, int dir, const char *name)
     return 0;
 }
 
-/* The real files, but for all that changes them. */
+/* Returns the default file functions with every modifying function disabled. */
 static struct wal_files inspect_files(void)
 {
     struct wal_files files = wal_files_default;
@@ -107,7 +106,7 @@ static void inspect_on_segment(void *host, const char *name, const struct wal_he
                   "segment %s bytes=%" PRIu64 " next=%" PRIu64 " prev-term=%" PRIu64
                   " term=%" PRIu64 " vote=%016" PRIx64 "\n",
                   name, header->bytes, header->next, header->prev_term, header->term, header->vote);
-    (void)fflush(inspect->out); /* A large log takes a while: show where it is. */
+    (void)fflush(inspect->out); /* Show progress, because a large log takes a while. */
 }
 
 static const char *inspect_entry_type(uint8_t type)
@@ -144,7 +143,7 @@ static void inspect_on_record(void *host, uint64_t segment_id, uint64_t offset,
 {
     struct wal_inspect *inspect = host;
 
-    (void)segment_id; /* Its line stands above. */
+    (void)segment_id; /* inspect_on_segment has already printed it. */
     inspect->entries += record->type == WAL_RECORD_ENTRY ? 1 : 0;
     if (inspect->options->on_progress != NULL) {
         inspect->options->on_progress(inspect->entries);
@@ -179,7 +178,7 @@ static void inspect_on_record(void *host, uint64_t segment_id, uint64_t offset,
                       record->term);
         break;
     case WAL_RECORD_SEAL:
-        break; /* Ends a segment; recovery does not hand it out. */
+        break; /* Recovery does not pass seal records to the observer. */
     }
 }
 
@@ -199,9 +198,10 @@ static void inspect_summary(struct wal_inspect *inspect, const struct wal *wal)
                   wal->writer.term, wal->writer.vote, inspect->entries);
 }
 
-/* --- the whole --- */
+/* --- inspection --- */
 
-/* Whether a server has the log open; the lock is not kept, so that one can start meanwhile. */
+/* Returns true if a server has the log open. Releases the lock immediately, so that a server can
+ * start during the inspection. */
 static bool inspect_in_use(int dir_fd)
 {
     const int fd = openat(dir_fd, "lock", O_RDONLY | O_CLOEXEC);
@@ -210,7 +210,7 @@ static bool inspect_in_use(int dir_fd)
         return false;
     }
     const bool in_use = flock(fd, LOCK_SH | LOCK_NB) != 0 && errno == EWOULDBLOCK;
-    (void)close(fd); /* Ends the lock. */
+    (void)close(fd); /* This releases the lock. */
     return in_use;
 }
 

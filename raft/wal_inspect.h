@@ -1,9 +1,9 @@
 #ifndef RAFT_WAL_INSPECT_H
 #define RAFT_WAL_INSPECT_H
 
-/* Looking into a log without opening it for use: for operators, and for tests. Reads it the way
- * recovery does, so that the verdict is the one that a start of the server would come to, but
- * changes nothing: no tail is cut, no file made, no lock held. */
+/* Read-only inspection of a Raft log, for operators and tests. It runs the recovery code, so it
+ * reaches the same result as a server would at startup, but it changes no file and holds no
+ * lock. */
 
 #include <stdio.h>
 
@@ -11,14 +11,16 @@
 
 struct wal_inspect_options {
     const char *dir;
-    bool records;                          /* print every record, not only the segments */
-    void (*on_progress)(uint64_t records); /* after each that was read; may be NULL */
+    bool records; /* print every record in addition to the segments */
+    /* Called after each record with the number of entries read so far. May be NULL. */
+    void (*on_progress)(uint64_t records);
 };
 
-/* Prints to `out`, line by line as it reads; one line a segment, then a summary. Errors as wal_open
- * (WAL_ECORRUPT: a server would refuse to start), with the reason in `message`
- * (WAL_ERROR_BYTES_MAX bytes); WAL_ENOTFOUND: there is no log. A torn tail is no error: a server
- * cuts it off. On the log of a running server the tail may be seen half written; a line says so. */
+/* Prints one line per segment to `out` while reading, and then a summary. Returns WAL_ENOTFOUND if
+ * there is no log, or an error of wal_open, with the reason in `message` (WAL_ERROR_BYTES_MAX
+ * bytes). WAL_ECORRUPT means that a server would refuse to start. An incomplete last batch is not
+ * an error, because a server discards it. If a server is using the log, the output warns that the
+ * last batch may appear incomplete. */
 int wal_inspect(const struct wal_inspect_options *options, FILE *out, char *message);
 
 #endif

@@ -1,12 +1,13 @@
 #ifndef RAFT_WAL_INTERNAL_H
 #define RAFT_WAL_INTERNAL_H
 
-/* What the files of the log share: the layout on disk (docs/internals/wal-format.md), the segments'
- * index, the window of recent entries, and what the loop and the writer thread hand each other.
+/* Definitions shared by the wal_*.c files: the disk format (docs/internals/wal-format.md), the
+ * segment index, the window of cached entries, and the state that the event loop and the writer
+ * thread exchange.
  *
- * Who owns what: `struct wal_shared` is used under its lock by both threads; `struct wal_window`
- * and what stands directly in `struct wal` belong to the loop; `struct wal_writer` belongs to the
- * writer thread from its start to its end, and to the loop before and after. */
+ * Both threads use `struct wal_shared`, under its lock. The event loop owns `struct wal_window` and
+ * the direct members of `struct wal`. The writer thread owns `struct wal_writer` while it runs, and
+ * the event loop owns it before and after. */
 
 #include <pthread.h>
 #include <stdatomic.h>
@@ -19,53 +20,59 @@
 enum {
     WAL_FORMAT_VERSION = 1,
     WAL_HEADER_BYTES = 96,
-    WAL_FIRST_OFFSET = 4096, /* the header has a page of its own: appends never rewrite it */
+    WAL_FIRST_OFFSET = 4096, /* The header has its own page, so that appends never rewrite it. */
     WAL_RECORD_BYTES = 32,
     WAL_ALIGN_BYTES = 8,
+    /* Size of a buffer for a segment's file name. */
     WAL_NAME_BYTES_MAX = 32,
     WAL_SEGMENT_BYTES_DEFAULT = 64 * 1024 * 1024,
     WAL_CACHE_BYTES_DEFAULT = 16 * 1024 * 1024,
-    WAL_BATCH_BYTES_MAX =
-        8 * 1024 * 1024, /* of one batch of several writes; one alone may exceed */
+    /* Size of a batch that combines several writes. A single write may be larger. */
+    WAL_BATCH_BYTES_MAX = 8 * 1024 * 1024,
+    /* Writes in one batch. */
     WAL_BATCH_WRITES_MAX = 512,
     WAL_FULL_RETRY_MS = 500,
-    WAL_AHEAD_BYTES = 256 * 1024, /* written as zeros before they are needed */
-    WAL_ZERO_BYTES = 64 * 1024,   /* of them at once */
-    WAL_IDLE_MS = 100,            /* of silence before the last batch is marked as synced */
+    WAL_AHEAD_BYTES = 256 * 1024, /* space zeroed ahead of the end of the log */
+    WAL_ZERO_BYTES = 64 * 1024,   /* size of one buffer of zeros */
+    WAL_IDLE_MS = 100,            /* idle time before the last batch is marked as synced */
 };
 
 enum wal_record_type {
     WAL_RECORD_ENTRY = 1,
-    WAL_RECORD_HARD_STATE = 2, /* term; index holds the vote */
-    WAL_RECORD_TRUNCATE = 3,   /* index: first one dropped; term: of the entry before it */
-    WAL_RECORD_COMMIT = 4,     /* ends a batch; index: the log's last; term holds batch bytes */
-    WAL_RECORD_SEAL = 5,       /* ends a segment, a batch by itself; index: id of the next one */
-    WAL_RECORD_RESET = 6,      /* drops all entries; the log goes on behind index, term */
+    WAL_RECORD_HARD_STATE = 2, /* stores the term; `index` holds the vote */
+    /* `index` is the first dropped entry, and `term` is the term of the entry before it. */
+    WAL_RECORD_TRUNCATE = 3,
+    /* The commit mark that ends a batch. `index` is the log's last index, and `term` holds the
+     * batch's size in bytes. */
+    WAL_RECORD_COMMIT = 4,
+    /* Ends a segment and forms a batch by itself. `index` holds the next segment's id. */
+    WAL_RECORD_SEAL = 5,
+    WAL_RECORD_RESET = 6, /* drops all entries; the log continues after `index` and `term` */
     WAL_RECORD_TYPE_LAST = WAL_RECORD_RESET,
 };
 
 struct wal_header {
     uint32_t version;
-    uint32_t salt;       /* every CRC of the segment begins with it */
-    uint64_t id;         /* rises by 1 */
-    uint64_t bytes;      /* size of the file, preallocated */
-    raft_index next;     /* the log's next index when the segment began */
-    raft_term prev_term; /* of the entry before `next` */
-    raft_term term;      /* the hard state when the segment began */
+    uint32_t salt;       /* initial value of every record CRC in the segment */
+    uint64_t id;         /* increases by 1 per segment */
+    uint64_t bytes;      /* preallocated size of the file */
+    raft_index next;     /* the log's next index when the segment was created */
+    raft_term prev_term; /* term of the entry before `next` */
+    raft_term term;      /* term and vote when the segment was created */
     raft_id vote;
-    uint64_t prev_end; /* where the segment before ended, its seal not counted; 0: none */
+    uint64_t prev_end; /* end offset of the previous segment without its seal, or 0 */
 };
 
 struct wal_record {
     uint32_t size;  /* payload bytes */
-    uint32_t batch; /* ordinal in the segment, from 1 */
+    uint32_t batch; /* batch number within the segment, starting at 1 */
     uint8_t type;
     uint8_t entry_type;
     uint64_t index;
     uint64_t term;
 };
 
-/* Little-endian numbers, written out so that the compiler makes one load or store of each. */
+/* Little-endian accessors, spelled out so that each compiles to a single load or store. */
 static inline void wal_put_u32(uint8_t *at, uint32_t value)
 {
     at[0] = (uint8_t)value;
@@ -90,7 +97,7 @@ static inline uint64_t wal_get_u64(const uint8_t *at)
     return (uint64_t)wal_get_u32(at) | (uint64_t)wal_get_u32(at + 4) << 32;
 }
 
-/* Bytes of a record on disk, padded. */
+/* Returns the size on disk, including padding, of a record with `size` payload bytes. */
 static inline uint64_t wal_record_span(uint32_t size)
 {
     return WAL_RECORD_BYTES +
@@ -99,16 +106,16 @@ static inline uint64_t wal_record_span(uint32_t size)
 
 void wal_header_encode(const struct crc32c *crc32c, const struct wal_header *header,
                        uint8_t out[WAL_HEADER_BYTES]);
-/* Untrusted bytes. WAL_ECORRUPT, WAL_EFORMAT. */
+/* Decodes an untrusted segment header. Returns WAL_ECORRUPT or WAL_EFORMAT on failure. */
 int wal_header_decode(const struct crc32c *crc32c, const uint8_t *bytes, size_t size,
                       struct wal_header *out);
 
-/* Writes all fields of the record's head but batch and checksum, which wal_record_seal adds when
- * the record's place is known. The loop does the one and the writer the other, on different bytes.
- */
+/* Writes all fields of a record header except the batch number and checksum. The event loop calls
+ * this. The writer later fills in those two fields with wal_record_seal, so the threads never write
+ * the same bytes. */
 void wal_record_encode(const struct wal_record *record, uint8_t out[WAL_RECORD_BYTES]);
 void wal_record_seal(const struct crc32c *crc32c, uint32_t salt, uint32_t batch, uint8_t *bytes);
-/* Reads the fields that wal_record_encode writes, without checking anything; batch is 0. */
+/* Reads the fields that wal_record_encode writes, without validation. `batch` is set to 0. */
 static inline struct wal_record wal_record_head(const uint8_t bytes[WAL_RECORD_BYTES])
 {
     return (struct wal_record){
@@ -125,24 +132,24 @@ static inline uint32_t wal_record_batch(const uint8_t bytes[WAL_RECORD_BYTES])
     return wal_get_u32(bytes + 8);
 }
 
-/* Untrusted bytes: true when a whole and valid record stands at `offset`. */
+/* Decodes untrusted bytes. Returns true if a complete, valid record starts at `offset`. */
 bool wal_record_decode(const struct crc32c *crc32c, uint32_t salt, const uint8_t *bytes,
                        uint64_t size, uint64_t offset, struct wal_record *out);
 
-/* Writes a message of WAL_ERROR_BYTES_MAX bytes and returns `code`. */
+/* Formats an error into `message` (WAL_ERROR_BYTES_MAX bytes) and returns `code`. */
 int wal_error(char *message, int code, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
 /* --- segments and their index --- */
 
-/* Where an entry's record is: 8 bytes an entry. */
+/* The location of an entry's record in its segment. It takes 8 bytes of memory per entry. */
 struct wal_position {
-    uint32_t offset_units; /* of WAL_ALIGN_BYTES, from the start of the file */
-    uint32_t size;         /* of the payload */
+    uint32_t offset_units; /* file offset in units of WAL_ALIGN_BYTES */
+    uint32_t size;         /* payload bytes */
 };
 
-/* Entries first..first+count-1 are read from this segment; it may hold more that were truncated.
- * With count 0, `first` is the index that would come next. */
+/* The index of one segment, which provides entries first..first+count-1. The file may also contain
+ * truncated entries. If count is 0, `first` is the next index. */
 struct wal_segment {
     uint64_t id;
     uint64_t bytes;
@@ -154,49 +161,52 @@ struct wal_segment {
 };
 
 void wal_segment_name(uint64_t id, char out[WAL_NAME_BYTES_MAX]);
-/* Inverse; false for other files. */
+/* Extracts the id from a segment's file name. Returns false for any other name. */
 bool wal_segment_name_parse(const char *name, uint64_t *id);
 struct wal_segment *wal_segment_new(const struct wal_header *header);
 void wal_segment_free(struct wal_segment *segment);
 
 struct wal_shared;
 struct wal_segments {
-    struct wal_segment **items; /* by id, without gaps; the last one is written to */
+    struct wal_segment **items; /* in id order, without gaps; writes go to the last one */
     size_t count;
     size_t capacity;
 };
-/* Takes `segment`. WAL_ENOMEM. */
+/* Appends `segment` and takes ownership of it on success. May return WAL_ENOMEM. */
 int wal_segments_add(struct wal_segments *segments, struct wal_segment *segment);
 void wal_segments_deinit(struct wal_segments *segments);
 /* Drops the positions of entries at and after `from`. */
 void wal_segments_truncate(struct wal_segments *segments, raft_index from);
-/* Drops the positions of all entries; `next` is the next one's index. */
+/* Drops the positions of all entries. `next` is the index of the next entry. */
 void wal_segments_reset(struct wal_segments *segments, raft_index next);
-/* Takes the oldest `drop` segments off the list, to be deleted by the writer. Under the lock. */
+/* Removes the oldest `drop` segments from the list and schedules their files for deletion by the
+ * writer. The caller must hold the lock. */
 void wal_segments_drop(struct wal_shared *shared, size_t drop);
-/* The segment that holds the entry, or NULL. */
+/* Returns the segment that holds the entry, or NULL. */
 struct wal_segment *wal_segments_find(const struct wal_segments *segments, raft_index index);
-/* Room for `more` further positions in the last segment. The old array comes back in `*old` (free
- * it after unlocking); the new one is prepared by wal_positions_grow without the lock. */
+/* Allocates a copy of the segment's positions with space for `more` further entries, or sets
+ * `*grown` to NULL if they already fit. The segment is not changed, so the caller can allocate
+ * without the lock and then swap the arrays under it. May return WAL_ENOMEM. */
 int wal_positions_grow(const struct wal_segment *segment, size_t more, struct wal_position **grown,
                        size_t *capacity);
 
-/* Writes everything, whatever the system call makes of it; 0 or a negative errno. Changes `iov`. */
+/* Writes all of `iov`, continuing after short writes. Modifies `iov`. Returns 0 or a negative
+ * errno. */
 int wal_write_all(const struct wal_files *files, int file, struct iovec *iov, size_t count,
                   uint64_t offset);
 
-/* --- one write on its way, and the window of recent entries --- */
+/* --- queued writes and the window of cached entries --- */
 
-/* The encoded records of one wal_write. Made by the loop; from queueing until `sequence` is
- * durable the writer may change the batch and checksum bytes of its records and nothing else.
- * Freed by the loop when it is durable and no slot of the window points into it. */
+/* The encoded records of one wal_write. The event loop creates the chunk. While it is queued, the
+ * writer changes only the batch number and checksum of each record. The event loop frees it once it
+ * is durable and no window slot points into it. */
 struct wal_chunk {
     struct wal_chunk *next;
     uint64_t sequence;
     uint64_t queued_us;
     size_t size;
-    size_t slots; /* of the window that point here; the loop's */
-    bool durable; /* the loop's view */
+    size_t slots; /* number of window slots that point here; event loop only */
+    bool durable; /* the event loop has seen that the chunk is durable */
     uint8_t bytes[];
 };
 
@@ -209,95 +219,95 @@ void wal_chunk_list_free(struct wal_chunk_list *list);
 
 struct wal_slot {
     struct wal_chunk *chunk;
-    uint32_t offset; /* of the record in chunk->bytes */
+    uint32_t offset; /* offset of the record in chunk->bytes */
 };
 
-/* Entries first..first+count-1, in a ring of a power of two. */
+/* The cached entries first..first+count-1, in a ring buffer whose capacity is a power of two. */
 struct wal_window {
     struct wal_slot *slots;
     size_t capacity;
     raft_index first;
     size_t count;
-    size_t bytes; /* of the records in it */
+    size_t bytes; /* total size of the cached records */
 };
 int wal_window_reserve(struct wal_window *window, size_t more);
-/* Room must be reserved. */
+/* Appends an entry. The space must have been reserved with wal_window_reserve. */
 void wal_window_push(struct wal_window *window, raft_index index, struct wal_chunk *chunk,
                      uint32_t offset);
 void wal_window_truncate(struct wal_window *window, raft_index from);
-/* Drops the oldest entry, which must be durable or forgotten. */
+/* Drops the oldest entry, which must be durable or trimmed. */
 void wal_window_pop(struct wal_window *window);
 bool wal_window_find(const struct wal_window *window, raft_index index, struct raft_entry *out);
 void wal_window_deinit(struct wal_window *window);
 
-/* --- the whole --- */
+/* --- the log and its writer --- */
 
 struct wal_shared {
     pthread_mutex_t lock;
-    pthread_cond_t wake; /* the writer waits on it */
-    /* Under the lock: */
-    struct wal_chunk_list queue; /* to be written */
-    struct wal_chunk_list done;  /* durable, for the loop to free */
+    pthread_cond_t wake; /* wakes the writer */
+    /* Protected by the lock. */
+    struct wal_chunk_list queue; /* chunks waiting to be written */
+    struct wal_chunk_list done;  /* durable chunks, for the event loop to free */
     struct wal_segments segments;
     uint64_t trim_from; /* segments trim_from..trim_to-1 are to be deleted, oldest first */
     uint64_t trim_to;
-    uint64_t current_us; /* when the oldest write of the current batch was queued; 0: no batch */
+    uint64_t current_us; /* when the oldest write of the current batch was queued, or 0 */
     struct wal_stats stats;
     bool stop;
     bool failed;
-    /* Counters, read without the lock. */
+    /* Counters that are read without the lock. */
     atomic_size_t pending_bytes;
     atomic_uint_fast64_t disk_bytes;
 };
 
-/* The writes of one batch on their way to the disk; the list is the writer's alone. */
+/* The writes that make up one batch. Only the writer uses this struct. */
 struct wal_batch {
     struct wal_chunk_list chunks;
     size_t count;
     size_t bytes;
     uint64_t sequence;
-    size_t entries; /* known when placed */
-    bool roll;      /* needs a new segment first */
-    bool placed;    /* its records have their ordinal and checksum */
+    size_t entries; /* valid once `placed` is set */
+    bool roll;      /* the batch needs a new segment */
+    bool placed;    /* the records have their batch number and checksum */
 };
 
-/* What one turn of the writer came to. */
+/* The result of one iteration of the writer. */
 enum wal_turn {
     WAL_TURN_WORKED = 1,
-    WAL_TURN_IDLE, /* nothing to do before wal_writer_due_us, or before the loop asks for more */
-    WAL_TURN_OVER, /* stopped, or failed */
+    WAL_TURN_IDLE, /* nothing to do until wal_writer_due_us or until new work is queued */
+    WAL_TURN_OVER, /* the writer has stopped or failed */
 };
 
-/* Where the log ends on disk. */
+/* The writer's state, including the position of the end of the log on disk. */
 struct wal_writer {
-    struct wal_segment *segment; /* the last one; its positions are changed under the lock */
-    int fd;                      /* of it */
+    struct wal_segment *segment; /* the last segment; changing its positions requires the lock */
+    int fd;                      /* the last segment's file */
     uint64_t end;                /* offset of the next batch */
-    uint64_t zeroed;             /* up to here the file was written to; 0: not known */
-    uint32_t batch;              /* ordinal of the next batch */
+    uint64_t zeroed;             /* the file has been written or zeroed up to here; 0 if unknown */
+    uint32_t batch;              /* number of the next batch */
     raft_index next;
     raft_term last_term;
     raft_term term;
     raft_id vote;
-    int spare_fd; /* -1: none */
+    int spare_fd; /* the preallocated next segment, or -1 */
     uint64_t spare_bytes;
-    struct wal_batch current; /* being written; stays while the disk is full */
-    bool full;                /* the host was told so */
-    bool stuck;               /* `current` waits for space, or for a descriptor */
-    bool over;                /* the last turn was taken */
-    uint64_t retry_at_us;     /* when a spare is tried for again; in the past: at once */
-    bool mark_due;            /* the last batch is synced, but nothing on disk says so yet */
-    uint64_t mark_at_us;      /* 0: not yet known */
-    uint64_t sync_us;         /* how long the last sync of a batch took */
+    struct wal_batch current; /* the batch being written; retained while the disk is full */
+    bool full;                /* on_full has reported a full disk */
+    bool stuck;               /* `current` is waiting for disk space or a file descriptor */
+    bool over;                /* the writer has stopped or failed */
+    uint64_t retry_at_us;     /* earliest time to retry a stuck batch or the creation of a spare */
+    bool mark_due;            /* the last batch is synced, but no mark on disk proves it yet */
+    uint64_t mark_at_us;      /* when to write that mark; 0 if not scheduled yet */
+    uint64_t sync_us;         /* duration of the last batch sync */
     char message[WAL_ERROR_BYTES_MAX];
 };
 
-/* Looks on while recovery reads; for wal_inspect.c. */
+/* Callbacks through which wal_inspect.c observes recovery. */
 struct wal_observer {
     void *host;
     void (*on_segment)(void *host, const char *name, const struct wal_header *header);
-    /* `bytes` is the record with its payload. Called once for each record of a whole batch, in
-     * order, before it takes effect. */
+    /* Called for each record of a complete batch, in order, before the record is applied. `bytes`
+     * points to the record and its payload. */
     void (*on_record)(void *host, uint64_t segment_id, uint64_t offset,
                       const struct wal_record *record, const uint8_t *bytes);
 };
@@ -310,61 +320,65 @@ struct wal {
     int dir_fd;
     int lock_fd;
     bool memory;
-    bool read_only;                      /* nothing is changed: `files` only pretend to write */
-    const struct wal_observer *observer; /* NULL: none */
+    bool read_only;                      /* `files` ignores all writes */
+    const struct wal_observer *observer; /* may be NULL */
     struct crc32c crc32c;                /* constant after opening */
 
     pthread_t thread;
-    bool started; /* the thread, or the steps */
+    bool started; /* opening succeeded and the writer may run */
     struct wal_shared shared;
     struct wal_writer writer;
 
-    /* The loop's. */
+    /* Owned by the event loop. */
     struct wal_window window;
     raft_index first;
     raft_index last;
-    raft_term prev_term;       /* of entry first - 1 */
-    raft_index snapshot_index; /* of the newest snapshot known to be synced; 0: none */
+    raft_term prev_term;       /* term of entry first - 1 */
+    raft_index snapshot_index; /* index of the newest durable snapshot, or 0 */
     struct raft_term_run *runs;
     size_t run_count;
     size_t run_capacity;
-    uint64_t sequence; /* of the last write */
-    bool corked;       /* the writer was not woken for it */
+    uint64_t sequence; /* sequence of the last write */
+    bool corked;       /* the writer has not been woken for the last write */
     uint64_t cut_bytes;
-    struct raft_configuration *configurations; /* two, for raft_state */
-    int read_fd;                               /* of segment read_id; -1: none */
+    struct raft_configuration *configurations; /* the last two configurations, for raft_state */
+    int read_fd;                               /* open file of segment read_id, or -1 */
     uint64_t read_id;
     uint8_t *read_buffer;
     size_t read_capacity;
 };
 
-/* Runs of terms. wal_runs_reserve makes room for `more`. */
+/* Reserves space for `more` further runs of equal terms. */
 int wal_runs_reserve(struct wal *wal, size_t more);
 void wal_runs_push(struct wal *wal, raft_index index, raft_term term);
 void wal_runs_truncate(struct wal *wal, raft_index from);
-/* Of an entry, or of the one before the first. */
+/* Returns the term of an entry in the log or of the entry just before the first one. */
 raft_term wal_runs_term_at(const struct wal *wal, raft_index index);
 
-/* Reads one record back from its segment into wal->read_buffer. */
+/* Reads one entry from its segment into wal->read_buffer. */
 int wal_read_disk(struct wal *wal, raft_index index, struct raft_entry *out, char *message);
 
-/* A log without a folder, a thread or entries: what opening begins with. WAL_ENOMEM, and then there
- * is nothing to undo. wal_deinit undoes it, and what was opened since, but for the thread. */
+/* Initializes an empty log with no directory or thread. On WAL_ENOMEM there is nothing to clean
+ * up. */
 int wal_init(struct wal *wal, const struct wal_options *options);
+/* Releases everything that the log has allocated or opened. The thread must not be running. */
 void wal_deinit(struct wal *wal);
 
-/* Reads what is in the directory into `wal`, cuts the tail, leaves the writer ready to append. */
+/* Loads the segments into `wal`, discards an incomplete last batch, and prepares the writer for
+ * appending. Stores the indexes of the last two configurations, newest first. */
 int wal_recover(struct wal *wal, raft_index *configuration_indexes, char *message);
 
-/* The writer. `wal_writer_roll` closes the segment that is written to, if any, and makes a new
- * one with room for `bytes`; negative errno in `*error` when a system call failed. */
+/* Ensures that a spare segment of at least `bytes` bytes exists. On failure, sets `*error` to a
+ * negative errno. */
 int wal_writer_spare(struct wal *wal, uint64_t bytes, char *message, int *error);
+/* Seals the current segment, if any, and starts a new one with space for `bytes` bytes of records.
+ * Sets `*error` to a negative errno if the spare segment could not be prepared. */
 int wal_writer_roll(struct wal *wal, uint64_t bytes, char *message, int *error);
 int wal_writer_seal(struct wal *wal, int fd, struct wal_segment *segment, uint64_t end,
                     uint32_t batch, char *message);
 enum wal_turn wal_writer_turn(struct wal *wal);
 uint64_t wal_writer_due_us(const struct wal *wal);
-/* The thread: turns, and sleep between them. `arg` is the log. */
+/* The writer thread's main function. `arg` is the struct wal. */
 void *wal_writer_run(void *arg);
 
 #endif

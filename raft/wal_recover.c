@@ -1,7 +1,8 @@
-/* Recovery: reads every segment, oldest first, rebuilds the index and the state, and decides what
- * damage means. Damage is a torn write, and cut off, only where nothing that was written after a
- * later sync stands behind it: in the last batch of the last segment. All other damage would drop
- * acknowledged entries, so it ends in WAL_ECORRUPT with file and offset. */
+/* Recovers the log by reading all segments, oldest first, and rebuilding the index and the state.
+ *
+ * Damage in the last batch of the last segment is treated as a torn write and discarded, provided
+ * that no record of a later batch follows it. Any other damage affects acknowledged entries, so
+ * recovery fails with WAL_ECORRUPT and reports the file and offset. */
 
 #include <assert.h>
 #include <errno.h>
@@ -12,36 +13,37 @@
 #include "raft/wal_internal.h"
 
 enum {
-    /* Bounds the search for records behind damage: larger entries are not tried as proof. */
+    /* Largest payload that recovery checksums when it searches for valid records after a damaged
+     * one. This bounds the cost of the search. */
     WAL_PROOF_BYTES_MAX = 4096,
 };
 
-/* Indexes and terms beyond these are no log's; keeps sums from overflowing. */
+/* Larger indexes and terms are invalid. The limits prevent arithmetic overflow. */
 static const raft_index wal_index_max = UINT64_MAX / 4;
 static const raft_term wal_term_max = UINT64_MAX / 4;
 
 static const char wal_advice[] = "acknowledged entries may be lost: restore the file, or rejoin "
                                  "this server with an empty data_dir";
 
-/* One segment under the eye. */
+/* The state of the scan of one segment. */
 struct wal_scan {
     struct wal *wal;
     char *message;
     char name[WAL_NAME_BYTES_MAX];
     int fd;
     uint8_t *bytes;
-    uint64_t size;    /* of the file */
-    uint64_t written; /* behind this all bytes are zero */
+    uint64_t size;    /* file size */
+    uint64_t written; /* all bytes after this offset are zero */
     struct wal_header header;
     struct wal_segment *segment;
 
-    uint64_t end;     /* behind the last whole batch */
-    uint32_t batch;   /* ordinal of the next batch */
-    uint64_t batches; /* whole ones */
+    uint64_t end;     /* offset after the last complete batch */
+    uint32_t batch;   /* number of the next batch */
+    uint64_t batches; /* count of complete batches */
     bool sealed;
-    uint64_t damage; /* first byte that is no record of the next batch */
+    uint64_t damage; /* first offset that holds no valid record of the next batch */
 
-    /* Of the whole log. */
+    /* The indexes of all configuration entries in the log so far. */
     raft_index *configurations;
     size_t configuration_count;
     size_t configuration_capacity;
@@ -98,7 +100,7 @@ static bool wal_ids_on_name(void *context, const char *name)
     return true;
 }
 
-/* The ids of the segments in the directory, sorted; `out->items` is returned owned. */
+/* Lists the ids of the segments in the directory, sorted. The caller frees `out->items`. */
 static int wal_ids_list(struct wal *wal, struct wal_ids *out, char *message)
 {
     struct wal_ids ids = {0};
@@ -122,12 +124,13 @@ static int wal_ids_list(struct wal *wal, struct wal_ids *out, char *message)
     return WAL_OK;
 }
 
-/* --- one segment's bytes --- */
+/* --- loading a segment --- */
 
 static const uint8_t wal_zeros[WAL_ZERO_BYTES];
 
-/* Most of the last segment was never written. Its zeros stay in one small buffer: the memory for
- * them in scan->bytes, which is zero, is not even touched. */
+/* Reads the file into scan->bytes through a small buffer. Most of the last segment is usually
+ * zeros. Those blocks are not copied, so their pages in the calloc'ed scan->bytes are never
+ * touched. */
 static int wal_scan_read(struct wal_scan *scan)
 {
     const struct wal_files *files = scan->wal->files;
@@ -157,7 +160,7 @@ static int wal_scan_read(struct wal_scan *scan)
     return WAL_OK;
 }
 
-/* Opens the segment and reads all of it. `sync`: what is in it may not be on disk. */
+/* Opens the segment and reads all of it. Set `sync` if it may contain unsynced data. */
 static int wal_scan_load(struct wal_scan *scan, uint64_t id, bool sync)
 {
     const struct wal_files *files = scan->wal->files;
@@ -176,9 +179,9 @@ static int wal_scan_load(struct wal_scan *scan, uint64_t id, bool sync)
         return wal_scan_corrupt(scan, 0, "the file exceeds the maximum segment size");
     }
     if (sync && !scan->wal->read_only) {
-        /* What a process that was killed had written but not synced must be on disk before anyone
-         * acts on it; and what the page cache holds in spite of a sync that failed must not be
-         * taken for what is on disk, so read that. */
+        /* A killed process may have left unsynced data, which must be durable before the server
+         * acts on it. After a failed sync, the page cache may also differ from the disk, so drop
+         * the cached pages before reading. */
         error = files->fdatasync(files->host, scan->fd);
         if (error != 0) {
             return wal_scan_errno(scan, -error, "sync");
@@ -203,7 +206,7 @@ static void wal_scan_unload(struct wal_scan *scan)
     }
 }
 
-/* --- records to state --- */
+/* --- applying records --- */
 
 static int wal_scan_configuration(struct wal_scan *scan, raft_index index)
 {
@@ -272,7 +275,8 @@ static int wal_scan_truncate(struct wal_scan *scan, const struct wal_record *rec
     }
     wal_segments_truncate(&wal->shared.segments, from);
     wal_runs_truncate(wal, from);
-    /* Below the first entry that is left, when the entries before were trimmed since. */
+    /* The truncation can reach below the first remaining entry if older segments were trimmed after
+     * it was written. */
     if (from <= wal->first) {
         wal->first = from;
         wal->prev_term = record->term;
@@ -286,7 +290,7 @@ static int wal_scan_truncate(struct wal_scan *scan, const struct wal_record *rec
     return WAL_OK;
 }
 
-/* The log begins anew behind a snapshot. */
+/* Applies a reset record, which restarts the log after a snapshot. */
 static int wal_scan_reset(struct wal_scan *scan, const struct wal_record *record, uint64_t at)
 {
     struct wal *wal = scan->wal;
@@ -305,7 +309,7 @@ static int wal_scan_reset(struct wal_scan *scan, const struct wal_record *record
     return WAL_OK;
 }
 
-/* Applies the records of a whole batch, whose checksums are known to be right. */
+/* Applies the records of a complete batch whose checksums have been verified. */
 static int wal_scan_apply(struct wal_scan *scan, uint64_t from, uint64_t to)
 {
     struct wal_writer *writer = &scan->wal->writer;
@@ -341,7 +345,7 @@ static int wal_scan_apply(struct wal_scan *scan, uint64_t from, uint64_t to)
             }
             break;
         case WAL_RECORD_SEAL:
-            assert(record.type != WAL_RECORD_SEAL); /* wal_scan_batch ends there. */
+            assert(record.type != WAL_RECORD_SEAL); /* wal_scan_batch stops at a seal. */
             break;
         }
         at += wal_record_span(record.size);
@@ -349,8 +353,8 @@ static int wal_scan_apply(struct wal_scan *scan, uint64_t from, uint64_t to)
     return rc;
 }
 
-/* Finds the end of the batch at scan->end, its mark included. False: it is not whole, and
- * scan->damage says where; or it is the seal. */
+/* Finds the end of the batch that starts at scan->end, including its commit mark. Returns false if
+ * the batch is incomplete (see scan->damage) or is the seal (see scan->sealed). */
 static bool wal_scan_batch(struct wal_scan *scan, uint64_t *end)
 {
     uint64_t at = scan->end;
@@ -373,8 +377,8 @@ static bool wal_scan_batch(struct wal_scan *scan, uint64_t *end)
     return false;
 }
 
-/* Whether anything of a later batch stands behind the damage: then the batch at scan->end was
- * synced, for a batch is written only when the one before is. */
+/* Returns true if a valid record of a later batch follows the damage. That proves that the batch at
+ * scan->end was synced, because the writer starts a batch only after syncing the previous one. */
 static bool wal_scan_proof(const struct wal_scan *scan)
 {
     struct wal_record record;
@@ -427,7 +431,8 @@ static int wal_scan_header(struct wal_scan *scan, uint64_t id)
     return WAL_OK;
 }
 
-/* The first segment's header is where the state begins; those that follow must agree with it. */
+/* Initializes the state from the first segment's header. For later segments, checks that the header
+ * matches the state at the end of the previous segment. */
 static int wal_scan_join(struct wal_scan *scan, bool first, const struct wal_scan *before)
 {
     struct wal *wal = scan->wal;
@@ -452,7 +457,7 @@ static int wal_scan_join(struct wal_scan *scan, bool first, const struct wal_sca
     return WAL_OK;
 }
 
-/* Reads the segment's batches. */
+/* Applies all complete batches of the segment. */
 static int wal_scan_batches(struct wal_scan *scan)
 {
     uint64_t end;
@@ -466,7 +471,7 @@ static int wal_scan_batches(struct wal_scan *scan)
         if (rc != WAL_OK) {
             return rc;
         }
-        /* An empty batch shares its ordinal with the next one: see wal_writer_mark. */
+        /* An empty batch has the same number as the next batch (see wal_writer_mark). */
         if (end - scan->end > WAL_RECORD_BYTES) {
             scan->batch++;
         }
@@ -476,8 +481,8 @@ static int wal_scan_batches(struct wal_scan *scan)
     return WAL_OK;
 }
 
-/* Makes the rest of the last segment zero, so that nothing of a torn batch can ever be taken for
- * part of a later one, and restores the size. */
+/* Zeroes the segment after its last complete batch, so that remnants of a torn batch can never be
+ * mistaken for part of a later one. Also restores the file's preallocated size. */
 static int wal_scan_cut(struct wal_scan *scan)
 {
     const struct wal_files *files = scan->wal->files;
@@ -511,7 +516,7 @@ static int wal_scan_cut(struct wal_scan *scan)
     return error == 0 ? WAL_OK : wal_scan_errno(scan, -error, "discard an incomplete write");
 }
 
-/* The last segment is where writing goes on. Takes over its file. */
+/* Prepares the last segment for appending and passes its file descriptor to the writer. */
 static int wal_scan_resume(struct wal_scan *scan)
 {
     struct wal_writer *writer = &scan->wal->writer;
@@ -543,8 +548,9 @@ static int wal_scan_resume(struct wal_scan *scan)
     return WAL_OK;
 }
 
-/* `before` ended without a seal and `scan` is the last segment: the process may have stopped while
- * it went from the one to the other, before anything was written to the second. Finishes it. */
+/* Handles a segment `before` that has no seal although its successor `scan` exists. If `scan` is
+ * still empty, the process stopped while switching segments, and this function writes the missing
+ * seal. Otherwise the log is corrupt. */
 static int wal_scan_seal_before(struct wal_scan *scan, struct wal_scan *before)
 {
     if (scan->batches > 0 || scan->sealed || wal_scan_proof(scan)) {
@@ -557,16 +563,17 @@ static int wal_scan_seal_before(struct wal_scan *scan, struct wal_scan *before)
         rc = wal_writer_seal(scan->wal, before->fd, before->segment, before->end, before->batch,
                              scan->message);
     }
-    before->wal->cut_bytes = 0; /* A torn seal holds no entries. */
+    before->wal->cut_bytes = 0; /* A torn seal contains no entries. */
     return rc;
 }
 
-/* Reads segment number `position` of `count`. `before` is the one before it, still loaded. */
+/* Reads segment number `position` of `count`. `before` is the previous segment, still loaded. */
 static int wal_scan_segment(struct wal_scan *scan, struct wal_scan *before, uint64_t id,
                             size_t position, size_t count)
 {
     bool last = position + 1 == count;
-    /* The one before the last, too, for its seal: it is written when the last has its name. */
+    /* Sync the last two segments. The second to last may have an unsynced seal, which is written
+     * after the last segment is created. */
     int rc = wal_scan_load(scan, id, position + 2 >= count);
 
     if (rc == WAL_OK) {
@@ -643,8 +650,9 @@ static int wal_recover_segments(struct wal *wal, const uint64_t *ids, size_t cou
     return rc;
 }
 
-/* A process that was killed may have renamed a segment and not synced the name: it must be on disk
- * before its predecessor is sealed for it, and before anything in it is called durable. */
+/* Syncs the directory, because a killed process may have renamed a segment without doing so. A
+ * segment's name must be durable before its predecessor is sealed and before its entries count as
+ * durable. */
 static int wal_recover_names(struct wal *wal, char *message)
 {
     const int error = wal->read_only ? 0 : wal->files->dir_sync(wal->files->host, wal->dir_fd);

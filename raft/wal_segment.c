@@ -1,4 +1,4 @@
-/* Segments: their names, the index of what they hold, and whole writes to them. */
+/* Helpers for segments: file names, the in-memory index of entries, and complete writes. */
 
 #include <assert.h>
 #include <errno.h>
@@ -15,7 +15,8 @@ int wal_error(char *message, int code, const char *format, ...)
     va_list arguments;
 
     va_start(arguments, format);
-    (void)vsnprintf(message, WAL_ERROR_BYTES_MAX, format, arguments); /* Cut when too long. */
+    /* A long message is truncated. */
+    (void)vsnprintf(message, WAL_ERROR_BYTES_MAX, format, arguments);
     va_end(arguments);
     return code;
 }
@@ -146,7 +147,7 @@ void wal_segments_drop(struct wal_shared *shared, size_t drop)
 {
     struct wal_segments *segments = &shared->segments;
 
-    assert(drop < segments->count); /* The last one is written to. */
+    assert(drop < segments->count); /* The last segment is still being written. */
     if (drop == 0) {
         return;
     }
@@ -168,8 +169,8 @@ struct wal_segment *wal_segments_find(const struct wal_segments *segments, raft_
     size_t low = 0;
     size_t high = segments->count;
 
-    /* The last segment that begins at or before the index: those without entries begin where the
-     * next one does, so that they are passed over. */
+    /* Find the last segment that begins at or before `index`. An empty segment begins at the same
+     * index as its successor, so the search skips it. */
     while (low < high) {
         size_t middle = low + (high - low) / 2;
         if (segments->items[middle]->first <= index) {

@@ -1,11 +1,11 @@
-/* The log and the snapshots at a start: whether they fit, and how they are made to. */
+/* Checks at startup whether the log matches the newest snapshot, and resets the log if needed. */
 
 #include <assert.h>
 #include <stdio.h>
 
 #include "raft/wal_internal.h"
 
-/* The term of an entry of the log, or of the one before its first. */
+/* Returns the term of an entry in the log or of the entry just before the first one. */
 static raft_term wal_fit_term_at(const struct raft_state *state, raft_index index)
 {
     raft_term term = state->prev_term;
@@ -21,7 +21,7 @@ static raft_term wal_fit_term_at(const struct raft_state *state, raft_index inde
 enum wal_fit wal_fit(const struct raft_state *state, raft_index index, raft_term term)
 {
     assert((index == 0) == (term == 0));
-    /* Whoever installs a snapshot has heard of a leader before, and stored its term. */
+    /* A server always stores a term before it installs a snapshot, so term 0 means a lost log. */
     if (index > 0 && state->term == 0) {
         return WAL_FIT_NO_LOG;
     }
@@ -42,7 +42,7 @@ struct wal_start {
 static void wal_start_on_durable(void *host, uint64_t sequence)
 {
     (void)host;
-    (void)sequence; /* wal_close waits for it. */
+    (void)sequence; /* wal_close waits until the write is durable. */
 }
 
 static void wal_start_on_failed(void *host, const char *message)
@@ -85,6 +85,6 @@ int wal_reset_closed(const struct wal_options *options, raft_index index, raft_t
     if (rc != WAL_OK) {
         (void)wal_error(message, rc, "%s: %s", options->dir, wal_strerror(rc));
     }
-    wal_close(wal); /* The writer's thread has ended: its words are ours now. */
+    wal_close(wal); /* This joins the writer thread, so it is safe to read `start` afterwards. */
     return start.failed ? WAL_EIO : rc;
 }

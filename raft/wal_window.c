@@ -1,5 +1,5 @@
-/* The window of recent entries, the chunks that hold their bytes, and the runs of terms. All of it
- * belongs to the loop. */
+/* Manages the window of cached entries, the chunks that hold their bytes, and the runs of terms.
+ * The event loop owns all of these. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -78,7 +78,7 @@ void wal_window_push(struct wal_window *window, raft_index index, struct wal_chu
     window->bytes += wal_slot_bytes(slot);
 }
 
-/* Lets go of an entry's bytes; the chunk is freed with its last entry, if the writer is done. */
+/* Releases a slot. Frees the chunk if this was its last slot and it is durable. */
 static void wal_window_release(struct wal_window *window, struct wal_slot *slot)
 {
     struct wal_chunk *chunk = slot->chunk;

@@ -1,6 +1,7 @@
-/* The writer thread: takes what is queued, writes it as one batch with one system call, syncs once,
- * and says so. While it syncs, the next batch gathers (group commit). It also makes the spare
- * segment, deletes trimmed ones, and, after a silence, marks the last batch as synced. */
+/* The writer thread writes all queued chunks as one batch with one system call, syncs once, and
+ * reports the batch durable. The next batch accumulates during the sync (group commit). The thread
+ * also creates the spare segment, deletes trimmed segments, and marks the last batch as synced when
+ * the log is idle. */
 
 #include <assert.h>
 #include <errno.h>
@@ -10,10 +11,10 @@
 
 #include "raft/wal_internal.h"
 
-/* Kept free behind every batch: its mark, a closing mark and the seal. */
+/* Space reserved after every batch for its commit mark, a closing mark and the seal. */
 enum { WAL_RESERVE_BYTES = 3 * WAL_RECORD_BYTES };
 
-/* Beside the codes of enum wal_error: the disk is full, nothing has changed, try again later. */
+/* An internal result in addition to enum wal_error: the disk is full, so retry later. */
 enum { WAL_FULL = 1 };
 
 static const char wal_spare_name[] = "spare";
@@ -23,7 +24,7 @@ static bool wal_is_full(int error)
     return error == -ENOSPC || error == -EDQUOT;
 }
 
-/* No room, or no descriptor for a new file: there may be some later. */
+/* Returns true for errors that may be temporary: no disk space or no file descriptor. */
 static bool wal_is_passing(int error)
 {
     return wal_is_full(error) || error == -EMFILE || error == -ENFILE;
@@ -57,7 +58,7 @@ static int wal_writer_spare_make(struct wal *wal, uint64_t bytes, char *message,
     if (*error != 0) {
         goto fail;
     }
-    /* Now, so that later syncs of the segment need not write its size. */
+    /* Sync now, so that later syncs of the segment do not have to write its size. */
     what = "sync";
     *error = files->fdatasync(files->host, fd);
     if (*error != 0) {
@@ -71,7 +72,7 @@ static int wal_writer_spare_make(struct wal *wal, uint64_t bytes, char *message,
 
 fail:
     if (fd >= 0) {
-        files->close(files->host, fd); /* Nothing of value is in it. */
+        files->close(files->host, fd); /* The file contains no data. */
         (void)files->unlink(files->host, wal->dir_fd, wal_spare_name);
     }
     return wal_error(message, WAL_EIO, "%s/%s: failed to %s a segment of %" PRIu64 " bytes: %s",
@@ -93,7 +94,7 @@ int wal_writer_spare(struct wal *wal, uint64_t bytes, char *message, int *error)
     if (writer->spare_bytes >= bytes) {
         return WAL_OK;
     }
-    /* One write larger than a usual segment. */
+    /* Extend the spare for a write that is larger than a normal segment. */
     *error = files->allocate(files->host, writer->spare_fd, bytes);
     if (*error == 0) {
         *error = files->fdatasync(files->host, writer->spare_fd);
@@ -131,14 +132,15 @@ int wal_writer_seal(struct wal *wal, int fd, struct wal_segment *segment, uint64
     return WAL_OK;
 }
 
-/* The successor's header says where the segment ends: a mark behind the last batch, which nobody
- * has synced so far, must not be lost when that is not. */
+/* Syncs the closing mark (see wal_writer_mark) before the next segment is created. The next
+ * segment's header records where this one ends, so the mark must not be lost in a crash that the
+ * header survives. */
 static int wal_writer_settle(struct wal *wal, const struct wal_segment *segment, char *message)
 {
     char name[WAL_NAME_BYTES_MAX];
 
     if (wal->writer.mark_due) {
-        return WAL_OK; /* There is none: the batch is the last. */
+        return WAL_OK; /* No closing mark follows the last batch. */
     }
     const int error = wal->files->fdatasync(wal->files->host, wal->writer.fd);
     if (error != 0) {
@@ -149,7 +151,7 @@ static int wal_writer_settle(struct wal *wal, const struct wal_segment *segment,
     return WAL_OK;
 }
 
-/* Turns the spare into the segment of `header`: content first, then its name. */
+/* Turns the spare into the segment for `header`. Syncs the header before renaming the file. */
 static int wal_writer_publish(struct wal *wal, const struct wal_header *header, char *message)
 {
     const struct wal_files *files = wal->files;
@@ -207,14 +209,15 @@ int wal_writer_roll(struct wal *wal, uint64_t bytes, char *message, int *error)
     if (rc != WAL_OK) {
         return rc;
     }
-    /* After the successor has its name: a sealed segment without one is refused by recovery. Before
-     * the loop sees the successor: from then on a trim may free the old segment. */
+    /* Seal the old segment after its successor has been renamed, because recovery rejects a sealed
+     * segment without a successor. Seal it before the event loop sees the successor, because a trim
+     * may free the old segment from then on. */
     if (old != NULL) {
         rc = wal_writer_seal(wal, writer->fd, old, writer->end, writer->batch, message);
         if (rc != WAL_OK) {
             return rc;
         }
-        wal->files->close(wal->files->host, writer->fd); /* All of it is synced. */
+        wal->files->close(wal->files->host, writer->fd); /* The file is fully synced. */
         writer->fd = -1;
     }
     struct wal_segment *segment = wal_segment_new(&header);
@@ -238,7 +241,7 @@ int wal_writer_roll(struct wal *wal, uint64_t bytes, char *message, int *error)
     return WAL_OK;
 }
 
-/* --- trouble --- */
+/* --- failures and trimming --- */
 
 static void wal_writer_fail(struct wal *wal)
 {
@@ -260,7 +263,8 @@ static void wal_writer_full_set(struct wal *wal, bool full)
     }
 }
 
-/* Deletes trimmed segments, oldest first, each before the next, so that no crash leaves a gap. */
+/* Deletes trimmed segments, oldest first. Syncs the directory after each one, so that a crash
+ * cannot leave a gap. */
 static int wal_writer_trim(struct wal *wal, bool *worked)
 {
     const struct wal_files *files = wal->files;
@@ -290,7 +294,7 @@ static int wal_writer_trim(struct wal *wal, bool *worked)
 
 /* --- batches --- */
 
-/* Under the lock: takes from the queue what goes into one batch, if anything is there. */
+/* Moves as many queued chunks as fit into the current batch. The caller must hold the lock. */
 static void wal_writer_take(struct wal *wal)
 {
     struct wal_writer *writer = &wal->writer;
@@ -324,7 +328,8 @@ static void wal_writer_take(struct wal *wal)
     }
 }
 
-/* Gives the records their place: ordinal and checksum. Returns how many entries there are. */
+/* Sets each record's batch number and checksum, and advances the writer's state. Returns the number
+ * of entries. */
 static size_t wal_writer_place(struct wal *wal, const struct wal_batch *batch)
 {
     struct wal_writer *writer = &wal->writer;
@@ -357,11 +362,12 @@ static size_t wal_writer_place(struct wal *wal, const struct wal_batch *batch)
     return entries;
 }
 
-/* Zeros behind a batch that would otherwise be the first to reach blocks that are preallocated but
- * were never written: marking such blocks as written goes through the file system's journal, which
- * makes a sync of a few blocks about twice as long. One sync does that for all blocks of the
- * stretch, and those that follow write data alone. A large batch has little to gain. Returns
- * how many vectors were used. */
+/* Appends vectors of zeros to a batch that reaches preallocated blocks that were never written.
+ * Returns the number of vectors added.
+ *
+ * The first write to such a block goes through the file system's journal, which roughly doubles the
+ * time of a small sync. Zeroing a long range pays that cost once, and the following syncs write
+ * only data. Large batches gain little and are not padded. */
 static size_t wal_writer_ahead(struct wal *wal, size_t bytes, uint64_t end, struct iovec *iov)
 {
     static const uint8_t zeros[WAL_ZERO_BYTES];
@@ -371,8 +377,8 @@ static size_t wal_writer_ahead(struct wal *wal, size_t bytes, uint64_t end, stru
     if (end <= writer->zeroed || bytes > WAL_AHEAD_BYTES / 8) {
         return 0;
     }
-    /* The salt shifts the stretches. All servers write the same entries: else they would all have
-     * their long sync at the same moment, and no quorum would be quick. */
+    /* Offset the zeroed ranges by the random salt. All servers write the same entries, so they
+     * would otherwise all have their slow sync at the same time and delay the quorum. */
     const uint64_t stretch = WAL_AHEAD_BYTES - (end + writer->segment->salt) % WAL_AHEAD_BYTES;
     uint64_t left = writer->segment->bytes - end;
 
@@ -380,16 +386,17 @@ static size_t wal_writer_ahead(struct wal *wal, size_t bytes, uint64_t end, stru
     writer->zeroed = end + left;
     while (left > 0) {
         size_t size = left < WAL_ZERO_BYTES ? (size_t)left : WAL_ZERO_BYTES;
-        /* Only read from: the vectors of a write. */
+        /* The cast is safe because pwritev only reads the buffer. */
         iov[count++] = (struct iovec){.iov_base = (void *)(uintptr_t)zeros, .iov_len = size};
         left -= size;
     }
     return count;
 }
 
-/* Writes at the log's end and syncs. A full disk (copy-on-write file systems can be full in spite
- * of the preallocation) is WAL_FULL: nothing was acknowledged, so the same bytes may go to the same
- * place again. */
+/* Writes the batch and its mark at the end of the log, and syncs unless the batch is empty. Returns
+ * WAL_FULL if the disk is full, which can happen on a copy-on-write file system despite the
+ * preallocation. Nothing has been acknowledged then, so the write can be retried at the same
+ * offset. */
 static int wal_writer_put(struct wal *wal, const struct wal_batch *batch, uint8_t *mark)
 {
     struct wal_writer *writer = &wal->writer;
@@ -430,7 +437,7 @@ static int wal_writer_put(struct wal *wal, const struct wal_batch *batch, uint8_
     return WAL_OK;
 }
 
-/* Under the lock: makes the durable batch known to readers. */
+/* Adds a durable batch to the segment index. The caller must hold the lock. */
 static void wal_writer_index(struct wal *wal, const struct wal_batch *batch)
 {
     struct wal_segment *segment = wal->writer.segment;
@@ -449,7 +456,7 @@ static void wal_writer_index(struct wal *wal, const struct wal_batch *batch)
             } else if (record.type == WAL_RECORD_TRUNCATE) {
                 wal_segments_truncate(&wal->shared.segments, record.index);
             } else if (record.type == WAL_RECORD_RESET) {
-                /* Durable now: nothing in the segments before is needed any more. */
+                /* The reset is durable, so the earlier segments are no longer needed. */
                 wal_segments_reset(&wal->shared.segments, record.index + 1);
                 wal_segments_drop(&wal->shared, wal->shared.segments.count - 1);
             }
@@ -480,7 +487,7 @@ static int wal_writer_positions(struct wal *wal, size_t more)
     return WAL_OK;
 }
 
-/* The mark that ends a batch of `bytes` bytes. */
+/* Encodes the commit mark that ends a batch of `bytes` bytes. */
 static void wal_writer_mark_encode(struct wal *wal, size_t bytes, uint8_t mark[WAL_RECORD_BYTES])
 {
     struct wal_record record = {
@@ -502,7 +509,7 @@ static void wal_histogram_add(uint64_t histogram[WAL_HISTOGRAM_SIZE], uint64_t v
     histogram[at]++;
 }
 
-/* The batch is synced. */
+/* Updates the statistics for a synced batch and calls on_synced. */
 static void wal_writer_count(struct wal *wal, const struct wal_batch *batch)
 {
     struct wal_stats *stats = &wal->shared.stats;
@@ -522,7 +529,7 @@ static void wal_writer_count(struct wal *wal, const struct wal_batch *batch)
     }
 }
 
-/* May be called again for the same batch after WAL_FULL. */
+/* Writes and syncs a batch. After WAL_FULL, it may be called again for the same batch. */
 static int wal_writer_store(struct wal *wal, struct wal_batch *batch)
 {
     struct wal_writer *writer = &wal->writer;
@@ -564,7 +571,7 @@ static int wal_writer_store(struct wal *wal, struct wal_batch *batch)
     return WAL_OK;
 }
 
-/* Stores the batch, hands its chunks back to the loop and reports it. */
+/* Stores the batch, returns its chunks to the event loop and calls on_durable. */
 static int wal_writer_commit(struct wal *wal, struct wal_batch *batch)
 {
     struct wal_shared *shared = &wal->shared;
@@ -588,9 +595,10 @@ static int wal_writer_commit(struct wal *wal, struct wal_batch *batch)
     return WAL_OK;
 }
 
-/* After a silence: an empty batch, not synced, whose presence proves to recovery that the one
- * before it was synced; damage there is then known for damage, not for a torn write. It keeps the
- * ordinal for the next batch, because until a sync the two can be torn apart. */
+/* Writes the closing mark, an empty batch that is not synced. Its presence proves to recovery that
+ * the previous batch was synced, so damage in that batch is reported as corruption instead of being
+ * discarded as a torn write. The next batch reuses the mark's batch number, because a crash before
+ * the next sync may preserve either one without the other. */
 static int wal_writer_mark(struct wal *wal)
 {
     struct wal_writer *writer = &wal->writer;
@@ -600,17 +608,17 @@ static int wal_writer_mark(struct wal *wal)
     assert(writer->mark_due);
     writer->mark_due = false;
     if (writer->end + (uint64_t)2 * WAL_RECORD_BYTES > writer->segment->bytes) {
-        return WAL_OK; /* No room but for the seal, which proves as much. */
+        return WAL_OK; /* Only the seal still fits, and it proves the same thing. */
     }
     wal_writer_mark_encode(wal, 0, mark);
     int rc = wal_writer_put(wal, &empty, mark);
     if (rc == WAL_OK) {
         writer->end += WAL_RECORD_BYTES;
     }
-    return rc == WAL_FULL ? WAL_OK : rc; /* The log is as good without it. */
+    return rc == WAL_FULL ? WAL_OK : rc; /* The log is valid without the mark. */
 }
 
-/* --- turns --- */
+/* --- the writer's iterations --- */
 
 static bool wal_writer_restock_due(const struct wal *wal, uint64_t now_us)
 {
@@ -620,8 +628,8 @@ static bool wal_writer_restock_due(const struct wal *wal, uint64_t now_us)
            now_us >= writer->retry_at_us;
 }
 
-/* Makes the next spare. What passes is no failure here: there is the current segment. A full disk
- * is told at once, so that something is done about it. */
+/* Creates the next spare segment. A temporary error is not a failure, because the current segment
+ * is still usable. A full disk is reported immediately, so that the operator can react. */
 static int wal_writer_restock(struct wal *wal, uint64_t now_us)
 {
     struct wal_writer *writer = &wal->writer;
@@ -640,7 +648,7 @@ static int wal_writer_restock(struct wal *wal, uint64_t now_us)
     return rc;
 }
 
-/* The last mark is synced, so that an orderly stop leaves no doubt. */
+/* Writes and syncs the closing mark, so that a clean shutdown is never mistaken for a crash. */
 static int wal_writer_finish(struct wal *wal)
 {
     if (wal->memory || !wal->writer.mark_due) {
@@ -658,8 +666,8 @@ static int wal_writer_finish(struct wal *wal)
     return WAL_OK;
 }
 
-/* Writes the current batch, unless it waits for space and nothing speaks for another attempt. At
- * the end there is one, and that is the last. */
+/* Writes the current batch, unless it is waiting for space and no retry is due. At shutdown it
+ * makes one last attempt. */
 static int wal_writer_batch(struct wal *wal, uint64_t now_us, bool stop, enum wal_turn *turn)
 {
     struct wal_writer *writer = &wal->writer;
@@ -671,7 +679,8 @@ static int wal_writer_batch(struct wal *wal, uint64_t now_us, bool stop, enum wa
     int rc = wal_writer_commit(wal, &writer->current);
     if (rc == WAL_OK && writer->stuck) {
         writer->stuck = false;
-        writer->retry_at_us = 0; /* The next turn may say that it is over. */
+        /* The next iteration can report that the disk is no longer full. */
+        writer->retry_at_us = 0;
     }
     if (rc != WAL_FULL) {
         *turn = WAL_TURN_WORKED;
@@ -684,7 +693,7 @@ static int wal_writer_batch(struct wal *wal, uint64_t now_us, bool stop, enum wa
     return stop ? WAL_EIO : WAL_OK;
 }
 
-/* Nothing is queued: the closing mark, when its time has come. */
+/* Handles an empty queue by writing the closing mark once the log has been idle for idle_ms. */
 static int wal_writer_silence(struct wal *wal, uint64_t now_us, enum wal_turn *turn)
 {
     struct wal_writer *writer = &wal->writer;
@@ -703,7 +712,7 @@ static int wal_writer_silence(struct wal *wal, uint64_t now_us, enum wal_turn *t
     return wal_writer_mark(wal);
 }
 
-/* Does one thing. */
+/* Performs the writer's most urgent task. */
 static int wal_writer_work(struct wal *wal, enum wal_turn *turn)
 {
     struct wal_shared *shared = &wal->shared;
@@ -713,7 +722,7 @@ static int wal_writer_work(struct wal *wal, enum wal_turn *turn)
     *turn = WAL_TURN_WORKED;
     int rc = wal_writer_trim(wal, &trimmed);
     if (rc != WAL_OK || trimmed) {
-        writer->retry_at_us = 0; /* There may be space now. */
+        writer->retry_at_us = 0; /* Deleting segments may have freed space. */
         return rc;
     }
     const uint64_t now_us = wal_now_us(wal);
@@ -770,7 +779,7 @@ uint64_t wal_writer_due_us(const struct wal *wal)
 
 /* --- the thread --- */
 
-/* Until there is something to do. */
+/* Sleeps until there is work to do. */
 static void wal_writer_sleep(struct wal *wal)
 {
     struct wal_shared *shared = &wal->shared;

@@ -1,3 +1,5 @@
+/* Stores sessions, ends them, and enforces the rules for locks and lock-delay. */
+
 #include "session/session.h"
 
 #include <assert.h>
@@ -9,7 +11,7 @@
 
 /* --- identifiers --- */
 
-/* Checks as the UUID index of Consul's database does. */
+/* The checks and messages match those of the UUID index in Consul's state store. */
 bool session_check_id(struct slice id, struct errmsg *err)
 {
     static const char prefix[] = "failed session lookup: index error: ";
@@ -84,7 +86,7 @@ bool session_decode(struct slice bytes, struct session *out)
     }
     memcpy(session.id.bytes, id.data, UUID_BYTES);
     if (uuid_is_zero(&session.id)) {
-        return false; /* In an entry that would read "not locked". */
+        return false; /* In a KV entry, a zero id means "not locked". */
     }
     session.behavior = (enum session_behavior)behavior;
     *out = session;
@@ -96,7 +98,7 @@ static struct slice session_id_slice(const struct uuid *id)
     return slice_from((const char *)id->bytes, UUID_BYTES);
 }
 
-/* What the key of each session of a node begins with: its name in lower case and a NUL. */
+/* Appends the key prefix for a node's sessions: the lower-case node name and a NUL. */
 static void session_node_prefix(struct buffer *out, struct slice node)
 {
     for (size_t i = 0; i < node.size; i++) {
@@ -160,7 +162,7 @@ int session_scan_next(struct session_scan *scan, struct session *out)
         if (!scan->by_node) {
             return session_decode(record, out) ? STORE_OK : STORE_ECORRUPT;
         }
-        /* Longer: of a node whose name goes on after a NUL. */
+        /* Skip longer keys, which belong to a node whose name contains a NUL. */
     } while (key.size != scan->prefix.size + UUID_BYTES);
     memcpy(id.bytes, key.data + scan->prefix.size, UUID_BYTES);
     rc = session_get(scan->scan.txn, &id, out);
@@ -192,7 +194,8 @@ static int session_check_verify(struct store_txn *txn, const struct session_cata
     return rc;
 }
 
-/* Each check named must be there and not critical. `stride` 2: pairs, of which the first counts. */
+/* Verifies that each listed check exists and is not critical. If `stride` is 2, the list contains
+ * pairs, and the first string of each pair is the check id. */
 static int session_checks_verify(struct store_txn *txn, const struct session_catalog *catalog,
                                  struct slice node, struct strings checks, uint32_t stride,
                                  struct errmsg *err)
@@ -224,7 +227,7 @@ static int session_verify(struct store_txn *txn, const struct session_catalog *c
     if (rc == STORE_ENOTFOUND) {
         return errmsg_set(err, SESSION_ENODE, "Missing node registration");
     }
-    /* Consul's order: of several faults the first is told. */
+    /* Verify in Consul's order, so that the same error is reported when there are several. */
     if (rc == 0) {
         rc = session_checks_verify(txn, catalog, session->node, session->checks, 1, err);
     }
@@ -237,7 +240,7 @@ static int session_verify(struct store_txn *txn, const struct session_catalog *c
     return rc;
 }
 
-/* Adds or removes the record that finds a session by its node. */
+/* Adds or removes a session's record in the index by node. */
 static int session_node_change(struct store_txn *txn, struct slice node, const struct uuid *id,
                                bool present)
 {
@@ -295,14 +298,14 @@ int session_create(struct store_txn *txn, const struct session_catalog *catalog,
 
 /* A record of STORE_LOCK_DELAY. */
 struct session_lock_delay {
-    uint64_t term; /* whose leader's clock until_ms is of */
+    uint64_t term; /* term of the leader whose clock until_ms refers to */
     uint64_t until_ms;
     uint64_t duration_ns;
 };
 
 static uint64_t session_lock_delay_until_ms(struct session_stamp stamp, uint64_t duration_ns)
 {
-    /* Rounded up: a delay is never shorter than asked for. */
+    /* Round up, so that a delay is never shorter than requested. */
     const uint64_t duration_ms =
         duration_ns / SESSION_NS_PER_MS + (duration_ns % SESSION_NS_PER_MS != 0 ? 1 : 0);
 
@@ -338,7 +341,7 @@ static int session_lock_delay_decode(struct slice record, struct session_lock_de
     return STORE_OK;
 }
 
-/* Clocks of different terms cannot be compared: such a delay has its whole time before it. */
+/* Clocks of different terms are not comparable, so a delay from another term is still active. */
 static bool session_lock_delay_runs(const struct session_lock_delay *delay,
                                     struct session_stamp stamp)
 {
@@ -403,8 +406,8 @@ int session_lock_delay_reap(struct store_txn *txn, struct session_stamp stamp)
 
 /* --- ending --- */
 
-/* How long the keys of a session are kept from others. Consul looks at the sign, so what is
- * negative there is none, and cuts what is too long. */
+/* Returns the lock-delay that applies to the session's keys. As in Consul, a negative value means
+ * no delay and a large value is capped. */
 static uint64_t session_lock_delay_effective_ns(const struct session *session)
 {
     if (session->lock_delay_ns > INT64_MAX) {
@@ -414,31 +417,31 @@ static uint64_t session_lock_delay_effective_ns(const struct session *session)
                                                               : SESSION_LOCK_DELAY_NS_MAX;
 }
 
-/* What happens to the keys of a session that ends. */
+/* The context for releasing or deleting the keys of a session that ends. */
 struct session_ending {
     uint64_t index;
     struct session_stamp stamp;
     const struct uuid *id;
     enum session_behavior behavior;
     uint64_t lock_delay_ns;
-    struct buffer keys; /* for the obituary */
+    struct buffer keys; /* list of keys for the session end record */
 };
 
 enum { SESSION_OBITUARY_BYTES = 512 };
 
-/* `record_key` is the session's id and the key that it holds. */
+/* Releases or deletes one held key. `record_key` is the session id followed by that key. */
 static int session_key_end(struct store_txn *txn, struct slice record_key, struct slice record,
                            void *context)
 {
     struct session_ending *ending = context;
     struct kv_entry entry;
 
-    (void)record;                          /* The key says it all. */
-    assert(record_key.size >= UUID_BYTES); /* The visit's prefix. */
+    (void)record;                          /* The record has no value. */
+    assert(record_key.size >= UUID_BYTES); /* The id is the prefix being visited. */
     const struct slice key = slice_from(record_key.data + UUID_BYTES, record_key.size - UUID_BYTES);
     int rc = kv_get(txn, key, &entry);
     if (rc == STORE_ENOTFOUND || (rc == 0 && !uuid_equal(&entry.session, ending->id))) {
-        return STORE_ECORRUPT; /* It was said to be held. */
+        return STORE_ECORRUPT; /* The index says that this session holds the key. */
     }
     if (rc != 0) {
         return rc;
@@ -456,11 +459,11 @@ static int session_key_end(struct store_txn *txn, struct slice record_key, struc
     return rc;
 }
 
-/* `check_id`: the check that ends it, or empty. */
+/* Ends a session. `check_id` is the check that caused this, or empty. */
 static int session_end(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                        const struct uuid *id, struct slice check_id)
 {
-    const struct uuid ended = *id; /* The caller's may lie in what is deleted here. */
+    const struct uuid ended = *id; /* `id` may point into a record that is deleted below. */
     struct buffer node = {0};
     struct session session;
 
@@ -469,7 +472,7 @@ static int session_end(struct store_txn *txn, uint64_t index, struct session_sta
     if (rc != 0) {
         return rc == STORE_ENOTFOUND ? STORE_OK : rc;
     }
-    buffer_append_slice(&node, session.node); /* The first write ends the borrowing. */
+    buffer_append_slice(&node, session.node); /* The first write invalidates session.node. */
     if (node.failed) {
         return STORE_ENOMEM;
     }
@@ -508,7 +511,7 @@ int session_invalidate(struct store_txn *txn, uint64_t index, struct session_sta
     return session_end(txn, index, stamp, id, SLICE_EMPTY);
 }
 
-/* Checks that turned critical or went, in order. */
+/* The checks that turned critical or were removed, sorted by id. */
 struct session_losses {
     const struct slice *check_ids;
     size_t count;
@@ -533,7 +536,8 @@ static bool session_losses_find(const struct session_losses *lost, struct slice 
     return begin < lost->count && slice_equal_nocase(lost->check_ids[begin], check_id);
 }
 
-/* `width`: strings to an entry, the first of which is the check's id. */
+/* Returns true if `checks` names a lost check. Each element of `checks` consists of `width`
+ * strings, of which the first is the check id. */
 static bool session_losses_hit(const struct session_losses *lost, struct strings checks,
                                uint32_t width, uint32_t *place)
 {
@@ -551,7 +555,7 @@ static bool session_losses_hit(const struct session_losses *lost, struct strings
 static bool session_depends_on(const struct session *session, const struct session_losses *lost,
                                uint32_t *place)
 {
-    enum { SERVICE_CHECK_WIDTH = 2 }; /* with its namespace */
+    enum { SERVICE_CHECK_WIDTH = 2 }; /* check id and namespace */
 
     return session_losses_hit(lost, session->node_checks, 1, place) ||
            session_losses_hit(lost, session->checks, 1, place) ||
@@ -572,8 +576,8 @@ bool session_lives_by_ttl(const struct session *session)
            session->service_checks.count == 0;
 }
 
-/* Ends the node's sessions: those that name one of the checks, or, with `lost` NULL, all of them
- * but, if `spare_ttl` says so, those that live by their TTL alone. */
+/* Ends the node's sessions that depend on a check in `lost`. If `lost` is NULL, ends all of them,
+ * except that `spare_ttl` keeps those that depend only on their TTL. */
 static int session_invalidate_of_node(struct store_txn *txn, uint64_t index,
                                       struct session_stamp stamp, struct slice node,
                                       const struct session_losses *lost, bool spare_ttl,
@@ -643,7 +647,8 @@ int session_lock(struct store_txn *txn, uint64_t index, struct session_stamp sta
     char text[UUID_TEXT_BYTES + 1];
     bool delay_runs;
 
-    /* Before the session: during the delay even an unknown one is told no more than "no". */
+    /* Check the lock-delay first. During the delay, even an unknown session gets a plain refusal
+     * instead of an error. */
     int rc = session_lock_delay_get(txn, stamp, key, &delay_runs);
     if (rc != 0) {
         return rc;

@@ -1,8 +1,10 @@
 #ifndef SESSION_SESSION_H
 #define SESSION_SESSION_H
 
-/* Sessions: the table and its rules, lock-delay, and the locks that sessions take on keys. Pure, as
- * kv.h. Time is the leader's: `stamp` is the command's {term, now_ms} as the leader stamped it. */
+/* Sessions, the locks that they hold on keys, and lock-delay. Like the functions in kv.h, these are
+ * deterministic and access only the store. All times come from `stamp`, the term and clock reading
+ * that the leader recorded in the command. Functions that return int return 0, a store_error, or
+ * one of the errors below. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -15,118 +17,137 @@
 #include "kv/util/uuid.h"
 
 enum session_error {
-    /* Store errors pass through unchanged (store_error, -1 to -99). */
+    /* Store errors (store_error, -1 to -99) are passed through unchanged. */
     SESSION_ENODE = -101,  /* "Missing node registration" */
     SESSION_ECHECK = -102, /* "Missing check 'x' registration" / "Check 'x' is in critical state" */
     SESSION_EUNKNOWN = -103, /* `invalid session "<id>"` */
-    SESSION_EEXIST = -104,   /* the id is taken (the proposer draws another one) */
+    SESSION_EEXIST = -104,   /* the id is in use; the proposer generates a new one */
 };
 
 #define SESSION_LOCK_DELAY_NS_DEFAULT (15ULL * 1000000000ULL)
-/* A session may ask for more, and shows it; but no key is kept longer (Consul 1.8, measured). */
+/* The longest effective lock-delay. A session may request and report a longer one, but its keys are
+ * blocked only for this long (measured on Consul 1.8). */
 #define SESSION_LOCK_DELAY_NS_MAX (60ULL * 1000000000ULL)
 
 enum session_behavior { SESSION_RELEASE = 0, SESSION_DELETE = 1 };
 
-/* One session. Slices are borrowed from the transaction or the command that it was read from. */
+/* A session. Its slices are borrowed from the transaction or command that it was read from. */
 struct session {
     struct uuid id;
     struct slice name;
-    struct slice node; /* as the creator spelled it */
-    /* Shown as a signed number of nanoseconds: what is negative there (Consul takes "-5s") gives no
+    struct slice node; /* in the letter case that the creator used */
+    /* Reported as a signed number. Consul accepts negative values such as "-5s", which mean no
      * delay. */
     uint64_t lock_delay_ns;
     enum session_behavior behavior;
-    struct slice ttl;              /* as written, e.g. "15.0s"; empty: none */
-    uint64_t ttl_ms;               /* the same in milliseconds; 0: none */
-    struct strings node_checks;    /* null or not matters: JSON shows it */
-    struct strings service_checks; /* pairs: id, namespace; null: null */
-    struct strings checks;         /* legacy list, null: not shown */
+    struct slice ttl;           /* as the client wrote it, e.g. "15.0s"; empty if there is no TTL */
+    uint64_t ttl_ms;            /* the TTL in milliseconds, or 0 */
+    struct strings node_checks; /* null and empty are distinct in the JSON response */
+    struct strings service_checks; /* pairs of check id and namespace; may be null */
+    struct strings checks;         /* the legacy list; omitted from the JSON if null */
     uint64_t create_index;
     uint64_t modify_index;
 };
 
-/* Checks the text of an id, as a client wrote it. False, with Consul's text in `err`: it is no
- * UUID. An id that passes may still not be a canonical UUID: then no session has it. */
+/* Validates a session id from a client. Returns false, with Consul's error text in `err`, if it is
+ * not a UUID. An id that passes may still not be in canonical form, in which case it matches no
+ * session. */
 bool session_check_id(struct slice id, struct errmsg *err);
 
+/* Appends the encoding of `session` to `out`. Sets out->failed if memory runs out. */
 void session_encode(struct buffer *out, const struct session *session);
-/* False when the bytes are no session. Checked completely: used for commands too. */
+/* Decodes a session whose slices borrow from `bytes`. Returns false if the bytes are invalid. The
+ * validation is complete, because commands use this encoding too. */
 bool session_decode(struct slice bytes, struct session *out);
 
+/* The leader's term and time when it proposed a command. */
 struct session_stamp {
     uint64_t term;
-    uint64_t now_ms; /* leader's monotonic clock; comparable within one term only */
-    /* For the log, no part of the state; NULL: nobody asks. A session that ends appends its id, and
-     * as strings its name, its node, and the first of its keys with blanks between them. */
+    uint64_t now_ms; /* the leader's monotonic clock; comparable only within one term */
+    /* Collects session end records for logging; may be NULL. It is not part of the replicated
+     * state. Each session that ends appends its id and three strings: its name, its node, and a
+     * space-separated list of its first few keys. */
     struct buffer *obituaries;
 };
 
-/* Looks at the catalog through these, so that session/ needs nothing of server/. */
+/* Callbacks for reading the catalog, so that session/ does not depend on server/. */
 struct session_catalog {
-    /* STORE_ENOTFOUND when the node is not registered. Case-insensitive. */
+    /* Returns STORE_ENOTFOUND if the node is not registered. Ignores case. */
     int (*node_get)(struct store_txn *txn, struct slice node);
-    /* Sets *critical; STORE_ENOTFOUND when there is no such check on the node. */
+    /* Sets `*critical`. Returns STORE_ENOTFOUND if the node has no such check. */
     int (*check_get)(struct store_txn *txn, struct slice node, struct slice check_id,
                      bool *critical);
 };
 
-/* Creates at `index` (create_index and modify_index are set here). Borrows `session`, which may not
- * borrow from this transaction. On SESSION_E*: nothing has changed and `err` has Consul's text. */
+/* Creates a session, with `index` as its create and modify index. Borrows `session`, whose slices
+ * must not point into this transaction. Returns SESSION_EEXIST, SESSION_ENODE or SESSION_ECHECK,
+ * with the error text in `err`, without changing anything. */
 int session_create(struct store_txn *txn, const struct session_catalog *catalog, uint64_t index,
                    const struct session *session, struct errmsg *err);
+/* Looks up a session. `*out` borrows from the transaction until its next write. Returns
+ * STORE_ENOTFOUND if there is no such session, or STORE_ECORRUPT if its record is invalid. */
 int session_get(struct store_txn *txn, const struct uuid *id, struct session *out);
-/* Index of the table as a whole, 0 if it never changed. */
+/* Sets `*index` to the index of the last change to any session, or to 0 if there was none. */
 int session_index(struct store_txn *txn, uint64_t *index);
 
-/* All sessions in order of id, or those of one node (any case); STORE_ENOTFOUND at the end. */
+/* An iterator over sessions, in id order. */
 struct session_scan {
     struct store_scan scan;
-    struct buffer prefix; /* by node: its key's start */
+    struct buffer prefix; /* key prefix of the node's sessions, if by_node is set */
     bool by_node;
 };
+/* Starts a scan of all sessions. On success, the caller must call session_scan_end. */
 int session_scan_begin(struct session_scan *scan, struct store_txn *txn);
+/* Starts a scan of the sessions of `node`, ignoring case. Copies `node`. On success, the caller
+ * must call session_scan_end. May return STORE_ENOMEM. */
 int session_scan_begin_node(struct session_scan *scan, struct store_txn *txn, struct slice node);
+/* Returns the next session in `*out`, which borrows from the transaction. Returns STORE_ENOTFOUND
+ * at the end, or STORE_ECORRUPT for an invalid record. */
 int session_scan_next(struct session_scan *scan, struct session *out);
+/* Releases the scan's resources. Cannot fail. */
 void session_scan_end(struct session_scan *scan);
 
-/* Ends a session, in one go: removes it, releases or deletes the keys that it holds (all at
- * `index`), starts lock-delay on them. A missing session is no error. */
+/* Ends a session: removes it, releases or deletes the keys that it holds, and starts their
+ * lock-delay. All changes happen at `index`. A missing session is not an error. */
 int session_invalidate(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                        const struct uuid *id);
 
-/* Whether nothing but its TTL ends the session: it names no checks. Such a session outlives the
- * server that it was created through (Patroni asks for no checks). */
+/* Returns true if the session has a TTL and no checks, like Patroni's sessions. Such a session
+ * outlives the server through which it was created. */
 bool session_lives_by_ttl(const struct session *session);
 
-/* Whether the session ends when this check of its node turns critical. */
+/* Returns true if the session ends when this check on its node turns critical. Ignores case. */
 bool session_names_check(const struct session *session, struct slice check_id);
 
-/* Ends all sessions of the node that depend on checks which turned critical or went, in one look at
- * them, or, for a node that goes, all that it has; `spare_ttl`: but those that live by their TTL.
- * Names of nodes and checks are compared without case; they may not borrow from this transaction.
- * `check_ids` are in the order of slice_compare_nocase. Appends to `ended`, for each ended session,
- * its id (16 bytes) and the place (u32) of its check among `check_ids`, 0 for a node's. */
+/* Ends every session of `node` that depends on one of `check_ids`, which have turned critical or
+ * were removed. `check_ids` must be sorted by slice_compare_nocase. Names are compared ignoring
+ * case and must not point into this transaction. For each ended session, appends its id (16 bytes)
+ * and the position of its check in `check_ids` (u32) to `ended`. */
 int session_invalidate_checks(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                               struct slice node, const struct slice *check_ids, size_t count,
                               struct buffer *ended);
+/* Ends all sessions of `node`. If `spare_ttl` is set, keeps those for which session_lives_by_ttl is
+ * true. `node` is compared ignoring case and must not point into this transaction. For each ended
+ * session, appends its id (16 bytes) and a zero (u32) to `ended`. */
 int session_invalidate_node(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                             struct slice node, bool spare_ttl, struct buffer *ended);
 
-/* Whether a lock-delay runs on `key` at the stamp. One that another term's leader started has not
- * been restarted by this one yet: it runs. */
+/* Sets `*delayed` if a lock-delay is active on `key` at the time of `stamp`. A delay from another
+ * term counts as active, because the current leader has not restarted it yet. */
 int session_lock_delay_get(struct store_txn *txn, struct session_stamp stamp, struct slice key,
                            bool *delayed);
 
-/* Lock with all rules. During lock-delay *granted is false, whatever the session; then an unknown
- * session is SESSION_EUNKNOWN with Consul's text in `err`; then kv_lock. */
+/* Tries to acquire the lock on `key` for session `id`. During a lock-delay, it clears `*granted`
+ * and sets `*delayed` without looking at the session. Otherwise it returns SESSION_EUNKNOWN, with
+ * Consul's text in `err`, for an unknown session, or else calls kv_lock. */
 int session_lock(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                  struct slice key, struct slice value, uint64_t flags, const struct uuid *id,
                  bool *granted, bool *delayed, struct errmsg *err);
 
-/* A new leader's first command: every lock-delay starts in full again at its clock. */
+/* Restarts every active lock-delay for its full duration on the clock of `stamp`. This is part of a
+ * new leader's first command, because clocks of different leaders are not comparable. */
 int session_lock_delay_restart(struct store_txn *txn, struct session_stamp stamp);
-/* Drops lock-delays that are over. */
+/* Deletes the lock-delays that have expired at the time of `stamp`. */
 int session_lock_delay_reap(struct store_txn *txn, struct session_stamp stamp);
 
 #endif

@@ -5,26 +5,26 @@
 
 #include "kv/store.h"
 
-/* A binary heap ordered by due time holds the timers; an open-addressing table finds a timer's
- * place in the heap by session. Both grow by doubling and never shrink. */
+/* Implements the session timers as a binary heap ordered by expiry time. An open-addressing hash
+ * table maps a session id to its position in the heap. Both grow by doubling and never shrink. */
 
 enum {
-    TIMERS_CAPACITY_MIN = 64, /* timers; a power of two */
+    TIMERS_CAPACITY_MIN = 64, /* number of timers; must be a power of two */
     TIMERS_SLOTS_PER_TIMER = 2,
 };
 
 struct session_timer {
     struct uuid id;
     uint64_t due_ms;
-    size_t slot;                     /* where the table points back from */
-    struct session_renewal *renewal; /* owned; NULL: none is known */
+    size_t slot;                     /* the hash table slot that points to this timer */
+    struct session_renewal *renewal; /* owned; may be NULL */
 };
 
 struct session_timers {
     struct session_timer *heap;
     size_t count;
     size_t capacity;
-    size_t *slots; /* place in the heap + 1; 0: free */
+    size_t *slots; /* heap position + 1, or 0 for a free slot */
     size_t slot_count;
 };
 
@@ -59,9 +59,9 @@ void session_timers_clear(struct session_timers *timers)
     }
 }
 
-/* --- the table --- */
+/* --- the hash table --- */
 
-/* Session ids are drawn by servers, but a command may carry any: all bytes are mixed. */
+/* Hashes all bytes of the id. Servers generate random ids, but a command may contain any id. */
 static size_t timers_slot_home(const struct session_timers *timers, const struct uuid *id)
 {
     uint64_t low;
@@ -74,19 +74,19 @@ static size_t timers_slot_home(const struct session_timers *timers, const struct
     return (size_t)hash & (timers->slot_count - 1);
 }
 
-/* The slot of a session, or the free one where it would go. */
+/* Returns the session's slot, or the free slot where it would be inserted. */
 static size_t timers_slot_find(const struct session_timers *timers, const struct uuid *id)
 {
     size_t slot = timers_slot_home(timers, id);
 
-    assert(timers->count < timers->slot_count); /* Or the search would not end. */
+    assert(timers->count < timers->slot_count); /* The search needs a free slot to terminate. */
     while (timers->slots[slot] != 0 && !uuid_equal(&timers->heap[timers->slots[slot] - 1].id, id)) {
         slot = (slot + 1) & (timers->slot_count - 1);
     }
     return slot;
 }
 
-/* Frees a slot, and moves those that had to go past it back, so that no search ends too early. */
+/* Frees a slot and shifts later colliding entries back, so that no search stops at the hole. */
 static void timers_slot_free(struct session_timers *timers, size_t slot)
 {
     const size_t mask = timers->slot_count - 1;
@@ -145,7 +145,7 @@ static void timers_place(struct session_timers *timers, size_t position, struct 
     timers->slots[timer.slot] = position + 1;
 }
 
-/* Puts `timer` where it belongs, starting from a free position. */
+/* Inserts `timer` at the vacant heap `position`, sifting it up or down as needed. */
 static void timers_sift(struct session_timers *timers, size_t position, struct session_timer timer)
 {
     while (position > 0 && timer.due_ms < timers->heap[(position - 1) / 2].due_ms) {
@@ -181,7 +181,7 @@ static void timers_remove_at(struct session_timers *timers, size_t position)
     }
 }
 
-/* --- use --- */
+/* --- public functions --- */
 
 int session_timers_retry(struct session_timers *timers, const struct uuid *id, uint64_t due_ms)
 {
@@ -212,7 +212,7 @@ int session_timers_reset(struct session_timers *timers, const struct uuid *id, u
         session_timers_remove(timers, id);
         return STORE_OK;
     }
-    /* A TTL that is too long for the clock never ends. */
+    /* Saturate on overflow, so that a huge TTL never expires. */
     const uint64_t wait_ms = ttl_ms > UINT64_MAX / 2 ? UINT64_MAX : 2 * ttl_ms;
     const uint64_t due_ms = wait_ms > UINT64_MAX - now_ms ? UINT64_MAX : now_ms + wait_ms;
 
@@ -275,7 +275,7 @@ bool session_timers_expire(struct session_timers *timers, uint64_t now_ms, struc
 
 void session_timers_extend(struct session_timers *timers, uint64_t gap_ms)
 {
-    /* The order stays: all move alike, and what would overflow meets at the end. */
+    /* The heap order is preserved, because all timers move equally or saturate at UINT64_MAX. */
     for (size_t i = 0; i < timers->count; i++) {
         uint64_t *due_ms = &timers->heap[i].due_ms;
         *due_ms = *due_ms > UINT64_MAX - gap_ms ? UINT64_MAX : *due_ms + gap_ms;

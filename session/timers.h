@@ -1,8 +1,9 @@
 #ifndef SESSION_TIMERS_H
 #define SESSION_TIMERS_H
 
-/* The leader's TTL timers: which session expires when. Pure: time comes in. A session expires 2 x
- * TTL after its creation or last renewal, never before TTL (Consul's contract). */
+/* The leader's session TTL timers. The module reads no clock; callers pass the time in
+ * milliseconds. As in Consul, a session expires 2 x TTL after its creation or last renewal, and
+ * never before its TTL. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -12,38 +13,49 @@
 
 struct session_timers;
 
-int session_timers_new(struct session_timers **out); /* STORE_ENOMEM */
+/* Creates an empty set of timers, which the caller frees with session_timers_free. Returns 0 or
+ * STORE_ENOMEM. */
+int session_timers_new(struct session_timers **out);
+/* Frees the timers and their renewal records. Accepts NULL. */
 void session_timers_free(struct session_timers *timers);
+/* Removes all timers and frees their renewal records. Cannot fail. */
 void session_timers_clear(struct session_timers *timers);
 
-/* Starts, or starts anew, a session's timer: it is due at now_ms + 2 * ttl_ms. A ttl_ms of 0 is no
- * TTL, and no timer. STORE_ENOMEM: nothing has changed. */
+/* Starts or restarts a session's timer, to expire at now_ms + 2 * ttl_ms. A ttl_ms of 0 removes the
+ * timer. Returns 0, or STORE_ENOMEM without changing anything. */
 int session_timers_reset(struct session_timers *timers, const struct uuid *id, uint64_t ttl_ms,
                          uint64_t now_ms);
+/* Removes a session's timer and frees its renewal record. Does nothing if it has no timer. */
 void session_timers_remove(struct session_timers *timers, const struct uuid *id);
+/* Returns true if the session has a timer. */
 bool session_timers_has(const struct session_timers *timers, const struct uuid *id);
 
-/* A session's last renewal: the evidence if it expires. */
+/* A session's last renewal, which is reported if the session expires. */
 struct session_renewal {
     uint64_t at_ms;
     size_t size;
-    char sender[]; /* the caller's bytes */
+    char sender[]; /* `size` opaque bytes that identify the sender */
 };
-/* Keeps a copy with the session's timer, which must run. Without memory none is known. */
+/* Records a renewal with a copy of `sender`, replacing the previous record. The session must have a
+ * timer. If memory runs out, the timer is left without a renewal record. */
 void session_timers_renewed(struct session_timers *timers, const struct uuid *id, uint64_t now_ms,
                             struct slice sender);
-/* Of the timer that is due next; there must be one. Returns owned; NULL: none is known. */
+/* Detaches and returns the renewal record of the timer that expires next, or NULL if it has none.
+ * At least one timer must exist. The caller releases the result with free(). */
 struct session_renewal *session_timers_take_renewal(struct session_timers *timers);
 
-/* When the next one is due; UINT64_MAX if none runs. */
+/* Returns when the next timer expires, or UINT64_MAX if there are no timers. */
 uint64_t session_timers_next_ms(const struct session_timers *timers);
-/* Takes out one session that is due at now_ms. False when none is. The caller proposes its end, and
- * if that fails restarts the timer with session_timers_retry. */
+/* Removes one timer that has expired at `now_ms` and stores its session in `*id`. Returns false if
+ * none has expired. The caller proposes the end of the session, and calls session_timers_retry if
+ * the proposal fails. */
 bool session_timers_expire(struct session_timers *timers, uint64_t now_ms, struct uuid *id);
-/* Makes a session due at `due_ms`. STORE_ENOMEM: nothing has changed. */
+/* Sets a session's timer to expire at `due_ms`, creating it if necessary. Returns 0, or
+ * STORE_ENOMEM without changing anything. */
 int session_timers_retry(struct session_timers *timers, const struct uuid *id, uint64_t due_ms);
-/* Moves all deadlines by `gap_ms`: the process was stopped for so long. */
+/* Postpones all timers by `gap_ms`, to compensate for a pause of the process. Cannot fail. */
 void session_timers_extend(struct session_timers *timers, uint64_t gap_ms);
+/* Returns the number of timers. */
 size_t session_timers_count(const struct session_timers *timers);
 
 #endif

@@ -25,7 +25,11 @@
 #include "server/state/acl.h"
 #include "server/state/autopilot.h"
 
-enum { CONFIG_ADDRESSES_MAX = 64, CONFIG_FILES_MAX = 4096, CONFIG_HOST_BYTES_MAX = 253 };
+enum {
+    CONFIG_ADDRESSES_MAX = 64,   /* maximum entries in a list setting such as retry_join */
+    CONFIG_FILES_MAX = 4096,     /* maximum configuration paths, and files per directory */
+    CONFIG_HOST_BYTES_MAX = 253, /* maximum length of a host name (RFC 1035) */
+};
 
 /* The settings that a reload applies. Services, checks and DNS have their own reload code. Any
  * other setting takes effect only after a restart. */

@@ -127,7 +127,8 @@ static int config_read_folder(struct config_settings *settings, const char *path
         return errmsg_set_errno(err, -1, "config: Open failed on %.300s", path);
     }
     if (count > CONFIG_FILES_MAX) {
-        rc = errmsg_set(err, -1, "config: %.300s holds more than %d files", path, CONFIG_FILES_MAX);
+        rc = errmsg_set(err, -1, "config: %.300s contains more than %d files", path,
+                        CONFIG_FILES_MAX);
     }
     for (int i = 0; i < count; i++) {
         char file[4096];

@@ -179,12 +179,12 @@ static int config_template_evaluate(const char *key, struct slice body, char out
         count = config_address_find(CONFIG_ADDRESS_OF, interface, out);
     } else {
         return errmsg_set(err, -1,
-                          "%s: template {{ %s }} is not understood; there are GetPrivateIP, "
-                          "GetPublicIP and GetInterfaceIP \"name\", else write the address",
+                          "%s: template {{ %s }} is not supported; use GetPrivateIP, GetPublicIP, "
+                          "GetInterfaceIP \"name\" or a literal address",
                           key, text);
     }
     if (count == 0) {
-        return errmsg_set(err, -1, "%s: {{ %s }} finds no IPv4 address", key, text);
+        return errmsg_set(err, -1, "%s: {{ %s }} found no IPv4 address", key, text);
     }
     return 0;
 }

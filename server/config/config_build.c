@@ -63,9 +63,10 @@ static void build_script_warnings(const struct config_builder *builder)
 {
     if (builder->config->reloadable.script_checks && !builder->settings->quiet &&
         (!builder->config->acl.enabled || builder->config->acl.allow)) {
-        log_write(LOG_WARN, "agent",
-                  "using enable-script-checks without ACLs is DANGEROUS: whoever reaches the HTTP "
-                  "port can run programs here; use enable-local-script-checks instead");
+        log_write(
+            LOG_WARN, "agent",
+            "using enable-script-checks without ACLs is DANGEROUS: anyone who can reach the HTTP "
+            "port can run programs on this host; use enable-local-script-checks instead");
     }
 }
 
@@ -120,8 +121,8 @@ static void build_ui(struct config_builder *builder)
     if (size > 100 || strspn(name, letters) < size || strstr(path, "//") != NULL ||
         strncmp(path, "/v1/", 4) == 0) {
         builder_fail(builder,
-                     "ui-content-path can only contain up to 100 alphanumeric, -, _, or /, and "
-                     "cannot be / or lie below /v1/. received: %.100s",
+                     "ui-content-path can only contain up to 100 alphanumeric, -, _, or / "
+                     "characters, and cannot be / or start with /v1/. received: %.100s",
                      given);
     } else if (builder_bool(builder, "ui_config.enabled",
                             builder_bool(builder, "ui", builder->dev))) {
@@ -182,7 +183,8 @@ static void build_rates(struct config_builder *builder)
         strcmp(mode, "permissive") != 0) {
         builder_fail(
             builder,
-            "limits.request_limits.mode: \"%s\" is none of disabled, permissive, enforcing", mode);
+            "limits.request_limits.mode: \"%s\" is invalid; use disabled, permissive or enforcing",
+            mode);
     }
     config->reloadable.read_rate = build_rate(builder, "limits.request_limits.read_rate");
     config->reloadable.write_rate = build_rate(builder, "limits.request_limits.write_rate");
@@ -313,9 +315,10 @@ static void build_response_headers(struct config_builder *builder)
             taken = taken || slice_equal_nocase(text, slice_from_text(own[i]));
         }
         if (taken) {
-            builder_fail(builder,
-                         "http_config.response_headers: the server itself says %s; remove it",
-                         name);
+            builder_fail(
+                builder,
+                "http_config.response_headers: the server sets the %s header itself; remove it",
+                name);
         }
     }
     builder->config->http_response_headers = json_incref(headers);
@@ -328,7 +331,7 @@ static void build_process(struct config_builder *builder)
     const char *pid_file = builder_text(builder, "pid_file", "");
 
     if (builder->dev && data_dir[0] != '\0' && !builder->settings->quiet) {
-        log_write(LOG_WARN, "agent", "data_dir has no effect with -dev: nothing is kept");
+        log_write(LOG_WARN, "agent", "data_dir has no effect with -dev: no data is persisted");
     } else if (data_dir[0] != '\0') {
         config->data_dir = builder_copy(builder, data_dir);
     }
@@ -358,7 +361,7 @@ void config_build_log(struct config_settings *settings, bool opens)
     struct errmsg err;
 
     if (syslog && options.syslog_facility < 0) {
-        builder_fail(&builder, "syslog_facility must be one like LOCAL0 or DAEMON");
+        builder_fail(&builder, "syslog_facility must be a facility name such as LOCAL0 or DAEMON");
     }
     if (opens && log_open(&options, &err) != 0) {
         builder_fail(&builder, "%s", err.text);

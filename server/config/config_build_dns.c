@@ -170,7 +170,7 @@ static void build_recursors(struct config_builder *builder, struct dns_config *d
         if (!build_recursor_is_right(word)) {
             builder_fail(builder, "recursors: invalid recursor address: %.100s", word);
         } else if (dns->recursor_count == DNS_RECURSORS_MAX) {
-            builder_fail(builder, "recursors: more than %d", DNS_RECURSORS_MAX);
+            builder_fail(builder, "recursors: more than %d entries", DNS_RECURSORS_MAX);
         } else {
             dns->recursors[dns->recursor_count++] = word;
         }

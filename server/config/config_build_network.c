@@ -104,7 +104,7 @@ static void build_advertise(struct config_builder *builder)
     if (config->advertise_addr == NULL && !config_is_any_ip(config->bind_addr)) {
         config->advertise_addr = builder_copy(builder, config->bind_addr);
     } else if (config->advertise_addr == NULL && strchr(config->bind_addr, ':') != NULL) {
-        builder_fail(builder, "bind_addr is \"::\"; name this server's address with 'advertise'");
+        builder_fail(builder, "bind_addr is \"::\"; set this agent's address with 'advertise'");
     } else if (config->advertise_addr == NULL) {
         config->advertise_addr = config_address_private(&reason);
         if (config->advertise_addr == NULL) {
@@ -169,8 +169,7 @@ static void build_check_ports(struct config_builder *builder)
 
     if ((config->server && config->server_port < 0) || config->serf_lan_port < 0) {
         builder_fail(builder,
-                     "ports.%s cannot be disabled: servers need it to find and hear each "
-                     "other",
+                     "ports.%s cannot be disabled: agents need it to communicate with each other",
                      config->serf_lan_port < 0 ? "serf_lan" : "server");
     }
     for (size_t a = 0; a < sizeof(uses) / sizeof(uses[0]) && !builder->failed; a++) {
@@ -195,8 +194,8 @@ static void build_join(struct config_builder *builder)
     for (size_t i = 0; i < config->retry_join_count; i++) {
         if (strstr(config->retry_join[i], "provider=") != NULL) {
             builder_fail(builder,
-                         "retry_join: \"%.100s\": discovery by a cloud's provider is not "
-                         "supported; name the servers' addresses",
+                         "retry_join: \"%.100s\": cloud auto-join is not supported; list the "
+                         "servers' addresses instead",
                          config->retry_join[i]);
         }
     }

@@ -133,7 +133,7 @@ static void build_tls(struct config_builder *builder, const char *port, const ch
                               "configuration file: set cert_file and key_file");
     }
     if ((tls->cert_file == NULL) != (tls->key_file == NULL)) {
-        builder_fail(builder, "cert_file and key_file go together: set both, or none");
+        builder_fail(builder, "cert_file and key_file must be set together");
     }
 }
 

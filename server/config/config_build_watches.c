@@ -84,7 +84,7 @@ static const char *watch_handler_fault(const json_t *plan)
         return "handler_type must be script or http";
     }
     if (posts + (args != NULL) + json_is_string(json_object_get(plan, "handler")) != 1) {
-        return "it needs one of args, handler, and handler_type http";
+        return "a watch needs exactly one of args, handler or handler_type http";
     }
     if (args != NULL && !is_list_of_texts(args)) {
         return "args must be a list of strings";

@@ -370,7 +370,7 @@ static json_t *hcl_read_number(struct hcl *hcl)
     const double real = strtod(number, &end);
     json_t *value = size > 0 && *end == 0 ? json_real(real) : NULL; /* NULL for infinity */
     if (value == NULL) {
-        hcl_fail(hcl, begin, "no value");
+        hcl_fail(hcl, begin, "expected a value");
     }
     return value;
 }
@@ -419,7 +419,7 @@ static void hcl_put(struct hcl *hcl, const char *key, json_t *value, bool block)
 static void hcl_enter(struct hcl *hcl, json_t *value, char end)
 {
     if (hcl->depth == HCL_DEPTH_MAX) {
-        hcl_fail(hcl, hcl->at, "too many blocks in one another");
+        hcl_fail(hcl, hcl->at, "blocks are nested too deeply");
         return;
     }
     hcl->frames[hcl->depth++] = (struct hcl_frame){value, end};
@@ -444,7 +444,7 @@ static void hcl_read_value(struct hcl *hcl, const char *key)
         *begin == '"' ? hcl_read_string(hcl) : hcl_read_heredoc(hcl);
         value = json_stringn(hcl->text.data == NULL ? "" : hcl->text.data, hcl->text.size);
         if (value == NULL && !hcl->failed) {
-            hcl_fail(hcl, begin, "the text is not UTF-8");
+            hcl_fail(hcl, begin, "the string is not valid UTF-8");
         }
     } else if (hcl_is_name(hcl_peek(hcl), true)) {
         const char *begin = hcl->at;
@@ -457,7 +457,7 @@ static void hcl_read_value(struct hcl *hcl, const char *key)
         if (slice_equal(word, SLICE_LITERAL("true")) || slice_equal(word, SLICE_LITERAL("false"))) {
             value = json_boolean(word.size == 4);
         } else {
-            hcl_fail(hcl, begin, "unknown value: a text needs quotes");
+            hcl_fail(hcl, begin, "unknown value: strings must be quoted");
         }
     } else {
         value = hcl_read_number(hcl);

@@ -36,7 +36,7 @@ static int policy_put(const struct policy_section *section, const char *name, co
     const bool key = section->resource == RESOURCE_KEY;
 
     if (level != NULL && !json_is_string(level) && !json_is_number(level)) {
-        return policy_malformed(section, "a text as its policy");
+        return policy_malformed(section, "a string as its policy");
     }
     if (access == 0 || (access == ACCESS_LIST && !key)) {
         return errmsg_set(section->err, -1,

@@ -278,8 +278,8 @@ static bool call_say(void *context, void *state, struct slice bytes, struct buff
     const size_t size = answer_body(call->answer).size;
 
     if ((!call_hold(context, call, size) || size > RPC_ANSWER_BYTES_MAX) && call->error.size == 0) {
-        buffer_append_text(&call->error,
-                           "Result too large: ask for less, or ask a server's HTTP port");
+        buffer_append_text(
+            &call->error, "Result too large: narrow the query, or send it to a server's HTTP port");
     }
     if (call->error.size > 0) {
         buffer_deinit(&call->answer->body);

@@ -39,9 +39,9 @@ static const struct {
     {"lines of DOS", "a = 1\r\nb {\r\n c = <<E\r\nx\r\nE\r\n}\r\n",
      "{\"a\": 1, \"b\": {\"c\": \"x\\r\\n\"}}"},
 
-    {"no value in a block", "a {\n b =\n}", "3:1: no value"},
+    {"no value in a block", "a {\n b =\n}", "3:1: expected a value"},
     {"no value", "a = \nb = 1", "2:1: unknown value"},
-    {"a text without quotes", "a = 1\nb = dc1", "2:5: unknown value: a text needs quotes"},
+    {"a text without quotes", "a = 1\nb = dc1", "2:5: unknown value: strings must be quoted"},
     {"no equals sign", "a 1", "1:3: expected '=' or '{'"},
     {"an open string", "a = \"x\nb = 1", "1:5: literal not terminated"},
     {"an open block", "a {\n b = 1\n", "3:1: a block is not closed"},
@@ -50,7 +50,7 @@ static const struct {
     {"an open comment", "a = 1 /* b", "1:7: comment not terminated"},
     {"a bad escape", "a = \"\\q\"", "1:6: illegal char escape"},
     {"a closing brace too many", "a = 1 }", "1:7: a name is expected here"},
-    {"no UTF-8", "a = \"\xff\"", "1:5: the text is not UTF-8"},
+    {"no UTF-8", "a = \"\xff\"", "1:5: the string is not valid UTF-8"},
 };
 
 static void hcl_becomes_the_json_that_means_the_same(void **state)
@@ -82,7 +82,7 @@ static void what_is_nested_without_end_is_refused(void **state)
     memset(text, '[', sizeof(text));
     memcpy(text, "a = ", 4);
     assert_null(hcl_parse(slice_from(text, sizeof(text)), &err));
-    assert_non_null(strstr(err.text, "too many blocks"));
+    assert_non_null(strstr(err.text, "nested too deeply"));
 }
 
 int main(void)

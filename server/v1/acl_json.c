@@ -1,3 +1,5 @@
+/* Parses and validates the JSON of ACL tokens, policies and roles, and writes them as JSON. */
+
 #include <openssl/sha.h>
 #include <stdlib.h>
 #include <string.h>
@@ -12,9 +14,9 @@
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 enum {
-    ACL_IDENTITY_BYTES_MAX = 256, /* of the name in a service or node identity */
+    ACL_IDENTITY_BYTES_MAX = 256, /* maximum length of the name in a service or node identity */
     ACL_LIFE_MS_MIN = 60 * 1000,
-    ACL_LIFE_MS_MAX = 24 * 3600 * 1000, /* of a token that expires */
+    ACL_LIFE_MS_MAX = 24 * 3600 * 1000, /* maximum lifetime of an expiring token */
     NS_PER_MS = 1000000,
 };
 
@@ -23,7 +25,7 @@ static const char *acl_title(enum acl_kind kind)
     return kind == ACL_POLICY ? "Policy" : kind == ACL_ROLE ? "Role" : "Token";
 }
 
-/* --- in --- */
+/* --- Parsing and validation --- */
 
 /* clang-format off */
 #define FIELD(name, type, member) {name, JSON_FIELD_##type, offsetof(struct acl_form, member)}
@@ -56,7 +58,8 @@ static const struct json_field service_fields[] = {FIELD("ServiceName", STRING, 
 static const struct json_field node_fields[] = {FIELD("NodeName", STRING, record.name),
                                                 FIELD("Datacenter", STRING, record.id)};
 
-/* Whether each item of a list has these two members at most. */
+/* Checks the length of a list, and that its items have no members other than the two in
+ * `fields`. */
 static bool items_valid(const json_t *list, const struct json_field fields[2], struct errmsg *err)
 {
     struct acl_form ignored;
@@ -114,7 +117,8 @@ static struct slice item_text(const json_t *list, size_t position, const char *m
     return json_slice(json_find(json_array_get(list, position), member));
 }
 
-/* An identity's name is in lower case, and begins and ends with a letter or a digit. */
+/* Checks the length and characters of a name. The name of an identity must also be in lower case,
+ * and must start and end with a letter or digit. */
 static bool name_valid(struct slice name, bool identity)
 {
     for (size_t i = 0; i < name.size; i++) {
@@ -231,7 +235,7 @@ static int check_token(struct acl_form *form, enum acl_verb verb, struct errmsg 
                                       : 0;
 }
 
-/* Packs two members of each item; an item that came before is left out. */
+/* Packs the two members in `fields` of each list item. Duplicate items are skipped. */
 static struct strings pack_pairs(struct buffer *out, const json_t *list,
                                  const struct json_field fields[2])
 {
@@ -257,7 +261,8 @@ static void pack_texts(struct buffer *out, const json_t *list)
     }
 }
 
-/* Identities of one name become one, for the datacenters of all; or for all, if one names none. */
+/* Packs service identities and merges those with the same name. The merged identity applies to the
+ * union of their datacenters, or to every datacenter if one of them lists none. */
 static struct strings pack_services(struct buffer *out, const json_t *list)
 {
     struct buffer datacenters = {0};
@@ -328,10 +333,10 @@ int acl_form_pack(struct acl_form *form, struct errmsg *err)
     return 0;
 }
 
-/* --- out --- */
+/* --- Output --- */
 
-/* Ends the member that began at `start` with json_member_open; takes it back if its list is empty.
- */
+/* Closes a list member that was opened at offset `start`. If the list is empty, removes the whole
+ * member instead. */
 static void put_list_end(struct buffer *out, size_t start)
 {
     if (!out->failed && out->data[out->size - 1] == '[') {
@@ -353,7 +358,8 @@ static void put_datacenters(struct buffer *out, struct slice packed)
     put_list_end(out, start);
 }
 
-/* `linked`: what the first of each pair is the id of; 0: the pairs are identities. */
+/* Appends a list of links or identities. For links, `linked` is the kind of record that they refer
+ * to. For identities it is 0. */
 static void put_pairs(struct buffer *out, struct store_txn *txn, const char *member,
                       struct strings pairs, const struct json_field fields[2], enum acl_kind linked)
 {
@@ -379,7 +385,8 @@ static void put_pairs(struct buffer *out, struct store_txn *txn, const char *mem
     put_list_end(out, start);
 }
 
-/* Of what an update can change; never of a secret, which may be easy to guess. */
+/* Appends a hash of the record's content. A token's secret is excluded, because a weak secret could
+ * be guessed from the hash. */
 static void put_hash(struct buffer *out, struct acl_record record)
 {
     unsigned char hash[SHA256_DIGEST_LENGTH] = {0};

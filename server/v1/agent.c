@@ -1,4 +1,5 @@
-/* /v1/agent/...: what the agent says of itself and its members, and the table of its endpoints. */
+/* Implements the /v1/agent/ endpoints about the agent itself and the cluster's members, and holds
+ * the route table for all agent endpoints. */
 
 #include "server/v1/agent.h"
 
@@ -19,12 +20,12 @@
 #include "server/json/catalog_json.h"
 #include "server/v1/v1.h"
 
-/* --- members --- */
+/* --- Members --- */
 
-/* In the order of their names, as Go writes them. */
+/* Appends the member's tags sorted by name, as Go does. */
 static void agent_put_tags(struct buffer *out, const struct member *member)
 {
-    struct gossip_tag tags[GOSSIP_META_BYTES_MAX / 2]; /* Each has two bytes at least. */
+    struct gossip_tag tags[GOSSIP_META_BYTES_MAX / 2]; /* Each tag takes at least two bytes. */
     struct gossip_tag tag;
     size_t count = 0;
 
@@ -76,7 +77,7 @@ static void agent_members(struct http_request *request)
     const struct slice segment = http_param_value(request, "segment");
     struct buffer body = {0};
 
-    /* "_all" is what `consul members` asks for. */
+    /* `consul members` requests the segment "_all". */
     if (segment.size > 0 && !slice_equal(segment, SLICE_LITERAL("_all"))) {
         if (wan) {
             http_reply_error(request, 400, "Cannot provide a segment with wan=true");
@@ -86,7 +87,7 @@ static void agent_members(struct http_request *request)
         }
         return;
     }
-    if (wan && v1_of(request)->replica == NULL) { /* Other datacenters are the servers' matter. */
+    if (wan && v1_of(request)->replica == NULL) { /* Only servers are WAN members. */
         http_reply_json(request, SLICE_LITERAL("null"));
         return;
     }
@@ -104,11 +105,11 @@ static void agent_members(struct http_request *request)
     buffer_deinit(&body);
 }
 
-/* --- self --- */
+/* --- /v1/agent/self --- */
 
-/* Consul has SessionTTLMin in DebugConfig. But Patroni, when its session's TTL was refused, looks
- * for it here to adjust that TTL. So it is shown here, too, to a client that asks on the connection
- * on which a TTL was refused. */
+/* Appends the "Config" object. Consul reports SessionTTLMin only in DebugConfig, but Patroni looks
+ * for it in Config to adjust a session TTL that was rejected. It is therefore added here if a TTL
+ * was rejected earlier on the same connection. */
 static void agent_put_self_config(struct buffer *out, const struct v1 *v1, bool with_session_ttl)
 {
     const struct config *config = v1->config;
@@ -148,7 +149,7 @@ static void agent_put_self_counts(struct buffer *out, const struct agent *agent)
     buffer_append_char(out, '}');
 }
 
-/* What only a server can tell. */
+/* Appends the Raft statistics, which only a server has. */
 static void agent_put_self_raft(struct buffer *out, const struct v1 *v1)
 {
     struct replica_stats stats;
@@ -253,9 +254,9 @@ static void agent_self(struct http_request *request)
     buffer_deinit(&body);
 }
 
-/* --- joining and leaving --- */
+/* --- Joining and leaving --- */
 
-/* An attempt to join. When the client goes away, it goes on, and `request` is NULL. */
+/* A join in progress. If the client disconnects, the join continues and `request` becomes NULL. */
 struct agent_join {
     struct http_request *request;
 };
@@ -270,7 +271,7 @@ static void agent_join_forget(struct http_request *request)
     }
 }
 
-/* Consul's texts for the usual failures, which clients show to people. */
+/* Reports a failed join. Common failures use Consul's messages, which clients display to users. */
 static void agent_join_refuse(struct http_request *request, const char *failure)
 {
     const struct slice address = request->rest;
@@ -368,7 +369,7 @@ static void agent_force_leave(struct http_request *request)
 
     const bool prune = http_param(request, "prune") != NULL;
 
-    /* No effect on a member that has not failed. */
+    /* This has no effect on a member that has not failed. */
     if (membership_force_leave(membership, request->rest, prune)) {
         http_reply_empty(request, 200);
         return;
@@ -377,7 +378,7 @@ static void agent_force_leave(struct http_request *request)
                      request->rest.data);
 }
 
-/* --- the rest --- */
+/* --- Tokens, Connect and routes --- */
 
 static void agent_token(struct http_request *request)
 {

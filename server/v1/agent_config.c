@@ -1,5 +1,6 @@
-/* "DebugConfig" of /v1/agent/self: this server's configuration under Consul's names. Collectors
- * and clients look there for ports, addresses, the domain and the metrics' prefix. */
+/* Builds "DebugConfig" for /v1/agent/self, which shows this agent's configuration under Consul's
+ * field names. Monitoring tools and clients read the ports, addresses, domain and metrics prefix
+ * from it. */
 
 #include <stdlib.h>
 #include <string.h>
@@ -25,7 +26,7 @@ static json_t *debug_duration(int64_t ns)
     return json_string(text);
 }
 
-/* "tcp://127.0.0.1:8500"; "" for a port that is closed. */
+/* Formats an address such as "tcp://127.0.0.1:8500". Returns "" if the port is disabled. */
 static json_t *debug_address(const char *scheme, const char *host, int port)
 {
     const bool v6 = strchr(host, ':') != NULL;
@@ -35,7 +36,7 @@ static json_t *debug_address(const char *scheme, const char *host, int port)
                : json_sprintf("%s://%s%s%s:%d", scheme, v6 ? "[" : "", host, v6 ? "]" : "", port);
 }
 
-/* `hosts` are separated by blanks. */
+/* Appends one address to `list` for each of the space-separated `hosts`. */
 static void debug_addresses(json_t *list, const char *scheme, const char *hosts, int port)
 {
     char *words = strdup(hosts);
@@ -142,7 +143,7 @@ static json_t *debug_telemetry(const struct config *config)
 
         (void)json_array_append_new(filter[0] == '+' ? allowed : blocked, json_string(filter + 1));
     }
-    /* Consul 1.9 and later have the time in "PrometheusOpts". */
+    /* Consul 1.9 and later report the retention time in "PrometheusOpts". */
     return json_pack("{s:{s:s, s:b, s:b, s:b, s:o, s:o, s:o, s:{s:o}}}", "Telemetry",
                      "MetricsPrefix", config->metrics_prefix, "Disable", 0, "DisableHostname",
                      config->metrics_disable_hostname, "FilterDefault",
@@ -152,7 +153,8 @@ static json_t *debug_telemetry(const struct config *config)
                      "Expiration", debug_duration(config->prometheus_retention_ns));
 }
 
-/* As at the start. Secrets are "hidden", whether they are set or not, as in Consul. */
+/* Reports the security settings as they were at startup. As in Consul, secrets are shown as
+ * "hidden" whether or not they are set. */
 static json_t *debug_security(const struct config *config)
 {
     const struct config_tls *rpc = &config->tls_rpc;
@@ -174,7 +176,7 @@ static json_t *debug_security(const struct config *config)
                          config->consul_agents.count > 0);
 }
 
-/* What clients ask for and this server does not have. */
+/* Reports fixed "disabled" values for settings that clients expect to find. */
 static json_t *debug_absent(void)
 {
     return json_pack("{s:b, s:b, s:b, s:i, s:i, s:s}", "ConnectEnabled", 0, "EnableDebug", 0,

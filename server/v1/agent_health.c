@@ -1,4 +1,5 @@
-/* /v1/agent/health/service/...: the status code says how healthy a local service is. */
+/* Implements /v1/agent/health/service/, whose HTTP status code reflects the health of a local
+ * service. */
 
 #include "server/v1/agent.h"
 
@@ -26,7 +27,7 @@ static const struct {
     [HEALTH_MAINTENANCE] = {"maintenance", 503},
 };
 
-/* The next check of the service or the node. */
+/* Finds the next check that belongs to the service or to the node itself. */
 static bool agent_health_next(const struct agent *agent, const struct agent_service *service,
                               size_t *position, struct catalog_check *out)
 {
@@ -39,7 +40,7 @@ static bool agent_health_next(const struct agent *agent, const struct agent_serv
     return false;
 }
 
-/* The worst status of the service's checks and the node's. */
+/* Returns the worst status among the service's checks and the node's checks. */
 static enum agent_health agent_health_of(const struct agent *agent,
                                          const struct agent_service *service)
 {
@@ -59,8 +60,8 @@ static enum agent_health agent_health_of(const struct agent *agent,
     return worst;
 }
 
-/* These two endpoints show a check in the API client's form: type left out, definition spelled
- * out, tags null, no indexes. */
+/* These endpoints use the check format of Consul's API client. It has no type and no indexes, lists
+ * every field of the definition, and uses null for empty tags. */
 static void agent_put_health_check(struct buffer *out, const struct catalog_check *check)
 {
     struct catalog_check shown = *check;
@@ -102,7 +103,7 @@ static void agent_reply_health_json(struct http_request *request, int status, st
     buffer_deinit(&pretty);
 }
 
-/* Consul sends no charset with these texts. */
+/* Consul sends these Content-Types without a charset. */
 static void agent_reply_health(struct http_request *request, enum agent_health health,
                                const struct buffer *json)
 {
@@ -117,8 +118,8 @@ static void agent_reply_health(struct http_request *request, enum agent_health h
     }
 }
 
-/* The text has the name that the client asked for. It is left out where that cannot stand in a
- * header. */
+/* Adds `text` as the X-Consul-Reason header. The text contains a name supplied by the client, so
+ * the header is omitted if the text is not a valid header value. */
 static void agent_add_reason(struct http_request *request, const struct buffer *text)
 {
     struct buffer copy = {0};
@@ -155,7 +156,7 @@ void v1_agent_health_by_id(struct http_request *request)
     buffer_printf(&text, "ServiceId %.*s not found", (int)request->rest.size, request->rest.data);
     agent_add_reason(request, &text);
     if (slice_equal(http_param_value(request, "format"), SLICE_LITERAL("text"))) {
-        /* Consul sends a JSON string even when the client asks for a text. */
+        /* Consul sends a JSON string here even though the client requested text. */
         json_put_string(&body, buffer_slice(&text));
         agent_reply_health_json(request, 404, buffer_slice(&body));
     } else {

@@ -1,4 +1,4 @@
-/* /v1/agent/host and /v1/agent/version: the machine and the program. */
+/* Implements /v1/agent/host and /v1/agent/version, which describe the machine and the program. */
 
 #include <ctype.h>
 #include <inttypes.h>
@@ -24,7 +24,7 @@ static void host_put_percent(struct buffer *out, const char *name, uint64_t part
     buffer_printf(out, "%.6g", whole == 0 ? 0 : 100 * (double)part / (double)whole);
 }
 
-/* "MemTotal:  123 kB" as "total": 123 * 1024, for the lines that Consul shows under these names. */
+/* Appends the /proc/meminfo values that Consul reports, in bytes and under Consul's names. */
 static void host_put_memory(struct buffer *out)
 {
     static const struct {
@@ -60,7 +60,7 @@ static void host_put_memory(struct buffer *out)
         }
     }
     if (file != NULL) {
-        (void)fclose(file); /* only read from */
+        (void)fclose(file); /* The file was only read. */
     }
     const uint64_t idle = free_kib + buffers + cached;
     const uint64_t used = total > idle ? total - idle : 0;
@@ -70,7 +70,8 @@ static void host_put_memory(struct buffer *out)
     buffer_append_char(out, '}');
 }
 
-/* "model name	: text" of /proc/cpuinfo; numbers where Consul's answer has numbers. */
+/* Appends one line of /proc/cpuinfo under Consul's name, as a number where Consul reports a
+ * number. */
 static void host_put_cpu_line(struct buffer *out, const char *key, const char *value)
 {
     static const struct {
@@ -124,11 +125,11 @@ static void host_put_cpus(struct buffer *out)
     }
     buffer_append_text(out, open ? "}]" : "]");
     if (file != NULL) {
-        (void)fclose(file); /* only read from */
+        (void)fclose(file); /* The file was only read. */
     }
 }
 
-/* A value of /etc/os-release, without its quotes. */
+/* Reads one value from /etc/os-release and strips its quotes. */
 static void host_read_release(const char *name, char *out, size_t out_bytes)
 {
     FILE *file = fopen("/etc/os-release", "re");
@@ -146,7 +147,7 @@ static void host_read_release(const char *name, char *out, size_t out_bytes)
         }
     }
     if (file != NULL) {
-        (void)fclose(file); /* only read from */
+        (void)fclose(file); /* The file was only read. */
     }
 }
 
@@ -159,7 +160,7 @@ static void host_put_system(struct buffer *out, time_t now_s)
     if (uname(&name) != 0) {
         memset(&name, 0, sizeof(name));
     }
-    (void)uv_uptime(&uptime_s); /* stays 0 */
+    (void)uv_uptime(&uptime_s); /* On failure the uptime stays 0. */
     host_read_release("ID", platform, sizeof(platform));
     host_read_release("VERSION_ID", version, sizeof(version));
     json_member_open(out, "Host", '{');
@@ -175,7 +176,7 @@ static void host_put_system(struct buffer *out, time_t now_s)
     buffer_append_char(out, '}');
 }
 
-/* The file system that the data is on. */
+/* Appends the usage of the file system that contains `path`. */
 static void host_put_disk(struct buffer *out, const char *path)
 {
     struct statvfs status;
@@ -201,7 +202,7 @@ static void host_put_disk(struct buffer *out, const char *path)
     buffer_append_char(out, '}');
 }
 
-/* How many threads this process has; 0: not known. */
+/* Returns the number of threads in this process, or 0 if it is unknown. */
 static uint64_t host_threads(void)
 {
     FILE *file = fopen("/proc/self/status", "re");
@@ -215,7 +216,7 @@ static uint64_t host_threads(void)
         }
     }
     if (file != NULL) {
-        (void)fclose(file); /* only read from */
+        (void)fclose(file); /* The file was only read. */
     }
     return threads;
 }
@@ -247,7 +248,7 @@ void v1_agent_host(struct http_request *request)
     struct buffer body = {0};
     struct timespec now;
 
-    (void)clock_gettime(CLOCK_REALTIME, &now); /* cannot fail for this clock */
+    (void)clock_gettime(CLOCK_REALTIME, &now); /* This cannot fail for this clock. */
     buffer_append_char(&body, '{');
     host_put_memory(&body);
     host_put_cpus(&body);
@@ -261,7 +262,6 @@ void v1_agent_host(struct http_request *request)
     buffer_deinit(&body);
 }
 
-/* As later versions of Consul have it. */
 void v1_agent_version(struct http_request *request)
 {
     http_reply_json(request, SLICE_LITERAL("{\"SHA\":\"\",\"BuildDate\":\"1970-01-01T00:00:01Z\","

@@ -1,4 +1,4 @@
-/* /v1/agent/service... and check...: what is registered with this agent. */
+/* Implements the endpoints for the services and checks that are registered with this agent. */
 
 #include "server/v1/agent.h"
 #include "server/v1/listing.h"
@@ -14,9 +14,10 @@
 #include "server/json/catalog_json.h"
 #include "server/v1/v1.h"
 
-/* --- common --- */
+/* --- Shared helpers --- */
 
-/* Answers an agent's error with its status; true when there was none. */
+/* Returns true if `rc` is AGENT_OK. Otherwise sends the matching error response and returns
+ * false. */
 static bool agent_ok(struct http_request *request, int rc, const struct errmsg *err)
 {
     switch (rc) {
@@ -39,12 +40,13 @@ static bool agent_ok(struct http_request *request, int rc, const struct errmsg *
 
 #define CLIENT(request) (&(struct agent_client){&(request)->caller, http_token_sent(request)})
 
-/* A request that waits: for the catalog to have what it changed, or for one service to change. */
+/* A request that is waiting, either for its change to reach the catalog or for a service to
+ * change. */
 struct agent_request {
     struct agent_waiter waiter;
     struct http_request *request;
     bool blocks;
-    uint64_t hash; /* of the service, which the client has */
+    uint64_t hash; /* the service's hash as the client last saw it */
 };
 
 static void agent_request_on_free(struct http_request *request)
@@ -62,7 +64,7 @@ static void agent_request_on_cancel(struct http_request *request)
     agent_wait_cancel(&wait->waiter);
 }
 
-/* NULL without memory. */
+/* Attaches wait state to the request. Returns NULL when out of memory. */
 static struct agent_request *agent_request_new(struct http_request *request,
                                                void (*on_wake)(struct agent_waiter *waiter))
 {
@@ -89,7 +91,8 @@ static void agent_on_synced(struct agent_waiter *waiter)
     http_reply_empty(agent_request_of(waiter)->request, 200);
 }
 
-/* Answers a change of what is registered here; one that was made once the catalog has it, too. */
+/* Responds to a change of a local service or check. After a successful change, the response waits
+ * for the catalog sync. */
 static void agent_reply_done(struct http_request *request, int rc, const struct errmsg *err)
 {
     if (!agent_ok(request, rc, err)) {
@@ -101,7 +104,7 @@ static void agent_reply_done(struct http_request *request, int rc, const struct 
     }
 }
 
-/* --- services --- */
+/* --- Services --- */
 
 void v1_agent_put_service(struct buffer *out, const struct agent_service *service, bool hash)
 {
@@ -126,7 +129,8 @@ void v1_agent_put_service(struct buffer *out, const struct agent_service *servic
     json_member(out, "Weights");
     catalog_json_weights(out, record);
     json_member_bool(out, "EnableTagOverride", record->enable_tag_override);
-    if (record->extra.size > 2) { /* An object: its members, without the braces. */
+    /* `extra` is a JSON object. Copy its members without the braces. */
+    if (record->extra.size > 2) {
         json_next(out);
         buffer_append(out, record->extra.data + 1, record->extra.size - 2);
     }
@@ -163,7 +167,8 @@ void v1_agent_services(struct http_request *request)
     buffer_deinit(&body);
 }
 
-/* A blocking query answers when the service's hash is another than the client's. */
+/* Sends the service. A blocking query keeps waiting as long as the service's hash equals the
+ * client's. */
 static void agent_service_reply(struct agent_request *wait)
 {
     struct http_request *request = wait->request;
@@ -198,7 +203,8 @@ static void agent_service_on_wake(struct agent_waiter *waiter)
     agent_service_reply(agent_request_of(waiter));
 }
 
-/* Sixteen hexadecimal digits; anything else is no hash of ours, and never equal to one. */
+/* Parses a hash of sixteen hexadecimal digits. Any other text returns false, because it cannot
+ * match a service's hash. */
 static bool agent_parse_hash(struct slice text, uint64_t *hash)
 {
     *hash = 0;
@@ -214,7 +220,7 @@ static bool agent_parse_hash(struct slice text, uint64_t *hash)
 
 void v1_agent_service(struct http_request *request)
 {
-    if (!http_parse_wait(request)) { /* The index has no effect: ?hash says what the client has. */
+    if (!http_parse_wait(request)) { /* This endpoint blocks on ?hash and ignores ?index. */
         return;
     }
     struct agent_request *wait = agent_request_new(request, agent_service_on_wake);
@@ -253,7 +259,8 @@ void v1_agent_service_deregister(struct http_request *request)
         &err);
 }
 
-/* ?enable=<Go's bool>; answers when it is missing or wrong. */
+/* Parses ?enable as a Go boolean. If it is missing or invalid, sends an error response and returns
+ * false. */
 static bool agent_parse_enable(struct http_request *request, bool *enable)
 {
     static const char *const yes[] = {"1", "t", "T", "true", "TRUE", "True"};
@@ -309,10 +316,10 @@ void v1_agent_node_maintenance(struct http_request *request)
     }
 }
 
-/* --- checks --- */
+/* --- Checks --- */
 
-/* Consul looks at the selectors of this filter only when there is a check to look at. False:
- * answered. */
+/* Parses ?filter. As in Consul, an invalid selector is an error only if the agent has at least one
+ * check. Returns false if a response has been sent. */
 static bool agent_checks_filter(struct http_request *request)
 {
     const struct slice expression = http_param_value(request, "filter");
@@ -436,7 +443,7 @@ void v1_agent_check_update(struct http_request *request)
         http_reply_error(request, 400, "Invalid check status: '%.*s'", (int)change.status.size,
                          change.status.data);
     } else {
-        /* One of three words: there is a NUL behind it. */
+        /* The status is a jansson string, so it is NUL-terminated. */
         const int rc = agent_check_update_ttl(v1_of(request)->agent, CLIENT(request), request->rest,
                                               change.status.data, change.output, &err);
         agent_reply_done(request, rc, &err);

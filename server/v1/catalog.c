@@ -1,4 +1,4 @@
-/* /v1/catalog/...: reading the catalog. Writing is in catalog_write.c. */
+/* Implements the read endpoints of /v1/catalog/. The write endpoints are in catalog_write.c. */
 
 #include <stdlib.h>
 #include <string.h>
@@ -35,7 +35,7 @@ static void catalog_datacenters(struct http_request *request)
     buffer_deinit(&body);
 }
 
-/* --- nodes --- */
+/* --- Nodes --- */
 
 static int catalog_nodes_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
 {
@@ -85,9 +85,10 @@ static void catalog_nodes(struct http_request *request)
     http_read_start(request, &spec);
 }
 
-/* --- one node and its services --- */
+/* --- One node and its services --- */
 
-/* The last change of any node or service: both endpoints show a node with its services. */
+/* Returns the index of the last change to any node or service, because the response contains
+ * both. */
 static int catalog_node_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
 {
     uint64_t nodes_index;
@@ -103,14 +104,14 @@ static int catalog_node_index(struct http_request *request, struct store_txn *tx
     return rc;
 }
 
-/* The path has the name of the node, or the beginning of its id. */
+/* Starts a scan of a node's services. The path contains the node's name or a prefix of its ID. */
 static int catalog_node_scan(struct http_request *request, struct store_txn *txn,
                              struct catalog_scan *scan)
 {
     struct catalog_node node;
     const int rc = catalog_node_find(txn, request->rest, &node);
 
-    /* All pieces read one snapshot, and the first one found the node. */
+    /* The node must exist: the first chunk found it, and all chunks read the same snapshot. */
     return rc == STORE_OK ? catalog_services_begin(scan, txn, node.name)
                           : (rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc);
 }
@@ -141,7 +142,8 @@ static int catalog_put_service_by_id(struct listing *listing)
     return rc;
 }
 
-/* Puts a node with its services, listed by `source`, or `nothing` when there is no such node. */
+/* Writes a chunk of a node and its services, which `source` lists. If the node does not exist or is
+ * hidden by ACLs, writes `nothing` instead. */
 static int catalog_piece_of_node(struct http_request *request, struct store_txn *txn,
                                  struct http_piece *piece, const struct listing_source *source,
                                  const char *nothing)
@@ -152,7 +154,7 @@ static int catalog_piece_of_node(struct http_request *request, struct store_txn 
     if (!piece->indexed) {
         rc = catalog_node_find(txn, request->rest, &node);
         if (rc == STORE_ENOTFOUND) {
-            piece->indexed = true; /* Consul answers with index 1 then, which 0 stands for. */
+            piece->indexed = true; /* The index stays 0, which is sent as 1, like in Consul. */
             piece->done = true;
             buffer_append_text(piece->out, nothing);
             return STORE_OK;
@@ -201,7 +203,8 @@ static int catalog_piece_node_services(struct http_request *request, struct stor
     return catalog_piece_of_node(request, txn, piece, &source, "{\"Node\":null,\"Services\":null}");
 }
 
-/* Such a name may stand for a node whose own name is another one. */
+/* Returns whether `name` could be a prefix of a node ID. In that case, watching the node by name is
+ * not enough. */
 static bool catalog_may_be_id(struct slice name)
 {
     for (size_t i = 0; i < name.size; i++) {
@@ -244,17 +247,17 @@ static void catalog_node_services(struct http_request *request)
     catalog_start_node(request, catalog_piece_node_services);
 }
 
-/* --- services --- */
+/* --- Services --- */
 
-/* The names of the services that were read so far, each with its tags, and their order. */
+/* The service names collected so far, with their tags and their sort order. */
 struct catalog_names {
-    json_t *tags; /* name -> object whose members are the tags */
+    json_t *tags; /* maps each name to an object whose keys are its tags */
     struct listing_order *order;
     bool complete;
-    size_t bytes; /* roughly */
+    size_t bytes; /* estimated memory use */
 };
 
-enum { CATALOG_NAME_COST_BYTES = 256 }; /* of a name or a tag beside its text, roughly */
+enum { CATALOG_NAME_COST_BYTES = 256 }; /* estimated memory overhead of each name or tag */
 
 static void catalog_names_free(void *state)
 {
@@ -265,7 +268,7 @@ static void catalog_names_free(void *state)
     free(names);
 }
 
-/* NULL without memory. */
+/* Returns the collected names, creating them on first use. Returns NULL when out of memory. */
 static struct catalog_names *catalog_names_of(struct http_piece *piece)
 {
     if (piece->state == NULL) {
@@ -331,7 +334,7 @@ static void catalog_put_name(struct buffer *out, struct slice name, json_t *tags
         return;
     }
     for (void *it = json_object_iter(tags); it != NULL; it = json_object_iter_next(tags, it)) {
-        /* A tag may have a NUL. */
+        /* A tag may contain a NUL byte. */
         sorted[count++] = slice_from(json_object_iter_key(it), json_object_iter_key_len(it));
     }
     qsort(sorted, count, sizeof(*sorted), catalog_compare_tags);
@@ -345,7 +348,7 @@ static void catalog_put_name(struct buffer *out, struct slice name, json_t *tags
     free(sorted);
 }
 
-/* Whether the instance, with its node, passes the filter. */
+/* Returns whether the instance, together with its node, matches ?filter. */
 static bool catalog_filter_takes(struct http_request *request, struct store_txn *txn,
                                  const struct catalog_service *service, struct buffer *scratch)
 {
@@ -356,7 +359,7 @@ static bool catalog_filter_takes(struct http_request *request, struct store_txn 
     }
     if (catalog_node_get(txn, service->node, &node) != STORE_OK ||
         !caller_sees(&request->caller, node.name, SLICE_EMPTY)) {
-        return false; /* A filter must not tell of a node what a listing would not. */
+        return false; /* A filter must not reveal data of a node that the caller cannot read. */
     }
     buffer_clear(scratch);
     catalog_json_instance(scratch, &node, service, catalog_datacenter(request));
@@ -364,7 +367,7 @@ static bool catalog_filter_takes(struct http_request *request, struct store_txn 
     return scratch->size > 0;
 }
 
-/* Reads on until the piece is full, or all instances were read. */
+/* Collects service names until the chunk's limit is reached or all instances have been read. */
 static int catalog_collect_names(struct listing *listing, struct catalog_names *names)
 {
     struct http_request *request = listing->request;
@@ -451,7 +454,7 @@ static void catalog_services(struct http_request *request)
     struct http_read_spec spec = {.flags = CATALOG_FLAGS | HTTP_READ_CACHEABLE,
                                   .piece = catalog_piece_services};
 
-    /* As releases after 1.8, which itself ignores the filter here. */
+    /* Consul 1.8 ignores ?filter here. Proconsul applies it, as later releases do. */
     if (!http_check_common(request, CATALOG_FLAGS) ||
         !listing_filter_begin(request, FILTER_INSTANCE, true)) {
         return;
@@ -463,7 +466,7 @@ static void catalog_services(struct http_request *request)
     http_read_start(request, &spec);
 }
 
-/* --- one service --- */
+/* --- One service --- */
 
 static int catalog_put_instance(struct listing *listing)
 {

@@ -1,27 +1,37 @@
 #ifndef SERVER_V1_CATALOG_H
 #define SERVER_V1_CATALOG_H
 
-/* PUT /v1/catalog/register and /v1/catalog/deregister. */
+/* Catalog writes, and the parsers for services and checks that transactions and the Consul import
+ * also use. */
 
 #include "kv/catalog/catalog.h"
 #include "server/http/http.h"
 
+/* PUT /v1/catalog/register: validates the request and submits it to Raft. Sends the response, with
+ * Consul's status and message for invalid input. */
 void v1_catalog_register(struct http_request *request);
+/* PUT /v1/catalog/deregister: submits the removal of a node, service or check to Raft. Sends the
+ * response, with Consul's status and message for invalid input. */
 void v1_catalog_deregister(struct http_request *request);
 
-/* What a service that was read from JSON borrows, beside the document. */
+/* The memory that a parsed service points into, in addition to the JSON document. Initialize it to
+ * zero. */
 struct catalog_service_buffers {
     struct buffer tags, meta, tagged;
     char *extra;
 };
-/* Reads a service with its ModifyIndex; a missing id is the name. False with Go's error when it is
- * malformed; `type_name` is Go's for it. The caller frees the buffers in any case. */
+/* Parses a service, including its ModifyIndex. The ID defaults to the name. `*out` borrows from
+ * `json` and `buffers`. On invalid input, returns false with Go's message in `err`, in which the Go
+ * type is called `type_name`. The caller must call v1_catalog_service_deinit whatever the
+ * result. */
 bool v1_catalog_read_service(const json_t *json, const char *type_name,
                              struct catalog_service_buffers *buffers, struct catalog_service *out,
                              struct errmsg *err);
+/* Frees the buffers, which invalidates the service that was parsed into them. */
 void v1_catalog_service_deinit(struct catalog_service_buffers *buffers);
-/* Reads a check, and appends its size (u32) and catalog_check_encode's bytes. A check that names no
- * node gets `node`. `in_txn`: a transaction accepts fewer members of the definition. */
+/* Parses a check and appends it to `out` as a u32 size followed by catalog_check_encode's bytes.
+ * `node` is the default for the check's node. Set `in_txn` for a transaction, which accepts fewer
+ * definition members. On invalid input, returns false with Go's message in `err`. */
 bool v1_catalog_read_check(const json_t *json, bool in_txn, struct slice node, struct buffer *out,
                            struct errmsg *err);
 

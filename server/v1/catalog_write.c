@@ -1,5 +1,5 @@
-/* /v1/catalog/register and /v1/catalog/deregister: read the request, make Consul's checks, and
- * propose the command. */
+/* Implements /v1/catalog/register and /v1/catalog/deregister. Each parses the request, validates it
+ * as Consul does and proposes a Raft command. */
 
 #include "server/v1/catalog.h"
 
@@ -14,6 +14,7 @@
 #include "server/state/command.h"
 #include "server/v1/v1.h"
 
+/* The maximum number of checks in one registration. */
 enum { CATALOG_CHECKS_MAX = 256 };
 
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
@@ -31,8 +32,8 @@ struct register_request {
     bool skip_node_update;
 };
 
-/* Namespaces, partitions and peers do not exist here. A request may name the default ones;
- * catalog_refuse_elsewhere refuses others. */
+/* Proconsul has no namespaces, partitions or peers. A request may name the default ones, and
+ * catalog_refuse_elsewhere rejects any other. */
 #define CATALOG_ELSEWHERE_FIELDS                                                                   \
     {"Namespace", JSON_FIELD_ANY, 0}, {"Partition", JSON_FIELD_ANY, 0},                            \
     {                                                                                              \
@@ -104,7 +105,7 @@ static const struct json_field check_fields[] = {
     CHECK_FIELD("Definition", JSON_FIELD_OBJECT, definition),
     CHECK_FIELD("ModifyIndex", JSON_FIELD_INT, modify_index),
     {"CreateIndex", JSON_FIELD_ANY, 0},
-    {"Interval", JSON_FIELD_ANY, 0}, /* Only the agent's answers have these three. */
+    {"Interval", JSON_FIELD_ANY, 0}, /* These three appear only in responses and are ignored. */
     {"Timeout", JSON_FIELD_ANY, 0},
     {"ExposedPort", JSON_FIELD_ANY, 0},
     CATALOG_ELSEWHERE_FIELDS,
@@ -120,7 +121,9 @@ struct definition_request {
     int64_t interval_ns;
     int64_t timeout_ns;
     int64_t deregister_ns;
-    int64_t other_interval_ns; /* these three replace those above, unless DEFINITION_NOT_GIVEN */
+    /* Unless they are DEFINITION_NOT_GIVEN, the three other_* fields override the durations
+     * above. */
+    int64_t other_interval_ns;
     int64_t other_timeout_ns;
     int64_t other_deregister_ns;
     int64_t ttl_ns;
@@ -165,8 +168,8 @@ static const struct json_field definition_fields[] = {
     JSON_FIELD_OTHERS,
 };
 
-/* A transaction accepts fewer members. But it accepts the durations under the names that its own
- * answers give them, since clients send those back. */
+/* A transaction accepts fewer members. It also accepts the durations under the names that its
+ * responses use, because clients send those back. */
 static const struct json_field txn_definition_fields[] = {
     DEFINITION_COMMON_FIELDS,
     DEFINITION_FIELD("IntervalDuration", JSON_FIELD_DURATION, other_interval_ns),
@@ -176,7 +179,7 @@ static const struct json_field txn_definition_fields[] = {
     JSON_FIELD_OTHERS,
 };
 
-/* What the registration borrows its texts from. */
+/* The memory that a registration's strings point into. */
 struct register_buffers {
     struct buffer tagged, node_meta;
     struct catalog_service_buffers service;
@@ -205,7 +208,7 @@ static void catalog_refuse_body(struct http_request *request, const struct errms
     http_reply_error(request, 400, "Request decode failed: %s", err->text);
 }
 
-/* --- the service --- */
+/* --- The service --- */
 
 bool v1_catalog_read_service(const json_t *json, const char *type_name,
                              struct catalog_service_buffers *buffers, struct catalog_service *out,
@@ -218,14 +221,16 @@ bool v1_catalog_read_service(const json_t *json, const char *type_name,
         !service_json_check(service, err)) {
         return false;
     }
-    /* Refused here. Consul accepts any number, and later shows a port that no client can use. */
+    /* Unlike Consul, reject an out-of-range port. Consul would store it and later return a port
+     * that no client can use. */
     if (!service_json_ports_in_range(service)) {
         (void)errmsg_set(err, -1, "Invalid service port: must be between 0 and %d",
                          SERVICE_PORT_MAX);
         return false;
     }
     const struct service_json_weights weights = service_json_weights(service);
-    /* Consul stores any number. One that a DNS answer cannot hold becomes the default here. */
+    /* Consul stores any weights. Here, weights that do not fit in a DNS SRV record are replaced by
+     * the default. */
     const bool weights_ok = weights.passing >= 1 && weights.passing <= SERVICE_WEIGHT_MAX &&
                             weights.warning >= 0 && weights.warning <= SERVICE_WEIGHT_MAX;
     buffers->extra = service_json_extra(service);
@@ -248,7 +253,7 @@ bool v1_catalog_read_service(const json_t *json, const char *type_name,
     return true;
 }
 
-/* --- checks --- */
+/* --- Checks --- */
 
 static void catalog_put_definition_text(json_t *out, const char *name, struct slice text)
 {
@@ -288,7 +293,8 @@ static void catalog_put_definition_list(json_t *out, const char *name, const jso
     }
 }
 
-/* The definition as answers show it: in Consul's order, without empty members. Returns owned. */
+/* Builds the definition as responses show it, in Consul's member order and without empty members.
+ * The caller owns the result. */
 static json_t *catalog_definition_shown(const struct definition_request *definition)
 {
     json_t *out = json_object();
@@ -315,7 +321,7 @@ static json_t *catalog_definition_shown(const struct definition_request *definit
     return out;
 }
 
-/* The type of a check that names none, as its members imply it; empty: they do not. */
+/* Infers a check's type from its definition. Returns an empty slice if no type matches. */
 static struct slice catalog_definition_type(const struct definition_request *definition)
 {
     const bool repeats = definition->interval_ns > 0;
@@ -339,7 +345,8 @@ static void catalog_definition_prefer(int64_t *ns, int64_t other_ns)
     }
 }
 
-/* `*text` is owned by the caller. */
+/* Parses a check definition into normalized JSON in `*text`, which the caller frees. Infers `*type`
+ * if it is empty. */
 static bool catalog_read_definition(const json_t *json, bool in_txn, char **text,
                                     struct slice *type, struct errmsg *err)
 {
@@ -434,7 +441,7 @@ bool v1_catalog_read_check(const json_t *json, bool in_txn, struct slice node, s
     return true;
 }
 
-/* Consul appends "Check" to "Checks". */
+/* Reads the checks of a registration. As in Consul, "Check" comes after those in "Checks". */
 static bool catalog_read_checks(const struct register_request *input,
                                 struct register_buffers *buffers, uint32_t *count,
                                 struct errmsg *err)
@@ -466,10 +473,10 @@ static bool catalog_read_checks(const struct register_request *input,
     return true;
 }
 
-/* --- the request --- */
+/* --- The request --- */
 
-/* Checks datacenter, node, address and id, in Consul's order. True: one is wrong, and it has
- * answered. */
+/* Validates the datacenter, node, ID and address in Consul's order. If one is invalid, sends an
+ * error response and returns true. */
 static bool catalog_refuse_node(struct http_request *request, const struct register_request *input)
 {
     const struct slice datacenter = slice_from_text(v1_of(request)->config->datacenter);
@@ -562,7 +569,7 @@ static void catalog_register_json(struct http_request *request, const json_t *js
     catalog_register_propose(request, &registration, buffers);
 }
 
-/* The member that puts the record into a namespace, partition or peer that does not exist; NULL:
+/* Returns the name of a member that selects a non-default namespace, partition or peer, or NULL if
  * there is none. */
 static const char *catalog_elsewhere(const json_t *record)
 {
@@ -578,7 +585,8 @@ static const char *catalog_elsewhere(const json_t *record)
     return NULL;
 }
 
-/* True: a record of the request belongs elsewhere, and it has answered. */
+/* If any record in the request selects a non-default namespace, partition or peer, sends an error
+ * response and returns true. */
 static bool catalog_refuse_elsewhere(struct http_request *request, const json_t *json)
 {
     const json_t *checks = json_find(json, "Checks");

@@ -1,5 +1,6 @@
-/* Consul believes every record, so only what it has written itself is written, and whatever a
- * record names comes before it. */
+/* Writes the state as a state.bin that Consul can restore. Consul does not validate the records
+ * that it restores. The export therefore uses only record forms that Consul itself writes, and
+ * writes each record after the records that it refers to. */
 
 #include <inttypes.h>
 
@@ -21,7 +22,7 @@ struct exporter {
     struct errmsg *err;
 };
 
-/* Appends what exporter->json has as a record. */
+/* Converts the JSON in exporter->json to MessagePack and appends it as a record. */
 static bool put_record(struct exporter *exporter, enum consul_type type)
 {
     buffer_put_u8(&exporter->out, (uint8_t)type);
@@ -29,7 +30,8 @@ static bool put_record(struct exporter *exporter, enum consul_type type)
            record_from_json(&exporter->out, buffer_slice(&exporter->json));
 }
 
-/* Not by way of JSON, which would change a name that is no UTF-8. */
+/* Appends a KV entry directly as MessagePack, because JSON would alter a key that is not valid
+ * UTF-8. */
 static bool put_key(struct buffer *out, const struct kv_entry *entry)
 {
     static const char *const names[] = {"Flags", "LockIndex", "CreateIndex", "ModifyIndex"};
@@ -54,7 +56,8 @@ static bool put_key(struct buffer *out, const struct kv_entry *entry)
     return !out->failed;
 }
 
-/* Our servers mean nothing to Consul, unless somebody uses their nodes. */
+/* Returns whether the node is a Proconsul server without sessions. Such a node is of no use to
+ * Consul. */
 static bool is_idle_server(struct store_txn *txn, struct slice node)
 {
     struct catalog_service service;
@@ -72,7 +75,7 @@ static bool is_idle_server(struct store_txn *txn, struct slice node)
     return rc == STORE_ENOTFOUND;
 }
 
-/* A node alone, or with one of the two. */
+/* Appends a registration of a node alone, or of a node with one service or one check. */
 static bool put_registration(struct exporter *exporter, struct slice name,
                              const struct catalog_service *service, struct catalog_check *check)
 {
@@ -101,7 +104,8 @@ static bool put_registration(struct exporter *exporter, struct slice name,
     if (service != NULL) {
         struct catalog_service plain = *service;
 
-        plain.kind = plain.extra = SLICE_EMPTY; /* Nobody here has checked the mesh's members. */
+        /* Proconsul never validated the service mesh fields. */
+        plain.kind = plain.extra = SLICE_EMPTY;
         json_member(json, "Service");
         catalog_json_service_exact(json, &plain);
     } else if (check != NULL) {
@@ -113,12 +117,14 @@ static bool put_registration(struct exporter *exporter, struct slice name,
     return put_record(exporter, CONSUL_REGISTER);
 }
 
-/* Without its serfHealth, Consul would name a dead primary for ever. */
+/* Appends a check. The export omits serfHealth, so a critical one is kept under another ID.
+ * Otherwise Consul would report a dead primary as healthy indefinitely. */
 static bool put_check(struct exporter *exporter, struct catalog_check *check)
 {
     if (slice_equal(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) &&
         catalog_check_is_critical(check)) {
-        check->id = SLICE_LITERAL("serfHealth-before"); /* Its agent's first sync removes that. */
+        /* The node's agent removes it at its first sync. */
+        check->id = SLICE_LITERAL("serfHealth-before");
     }
     return put_registration(exporter, check->node, NULL, check);
 }
@@ -135,7 +141,7 @@ static bool put_acl(struct exporter *exporter, struct slice key, struct slice va
         return put_record(exporter, CONSUL_INDEX);
     }
     if (!acl_decode(value, &record)) {
-        return true; /* It leads from a name to a record. */
+        return true; /* This entry is a name index, not a record. */
     }
     acl_put_record(&exporter->json, &exporter->txn, &record, ACL_VIEW_WHOLE);
     return put_record(exporter, record.kind == ACL_TOKEN  ? CONSUL_TOKEN
@@ -185,7 +191,8 @@ static int exporter_flush(struct exporter *exporter)
     return rc;
 }
 
-/* The entries of a table that begin so. A node's services and checks follow it. */
+/* Exports the entries of a table whose keys start with `prefix`. Each node is followed by its
+ * services and checks. */
 static int put_table(struct exporter *exporter, enum store_table table, struct slice prefix)
 {
     char node[CATALOG_NAME_BYTES_MAX + 1];
@@ -211,7 +218,7 @@ static int put_table(struct exporter *exporter, enum store_table table, struct s
     return rc;
 }
 
-/* Coordinates stay behind: all agents tell theirs again within a minute. */
+/* Exports the whole state except the coordinates, which the agents report again within a minute. */
 static int put_state(struct exporter *exporter)
 {
     static const enum store_table tables[] = {STORE_NODE, STORE_SESSION, STORE_ACL, STORE_KV};

@@ -1,3 +1,5 @@
+/* Translates the records of a Consul state.bin into Proconsul's store records during a restore. */
+
 #include <inttypes.h>
 
 #include "kv/kv.h"
@@ -11,11 +13,11 @@
 
 enum { NS_PER_MS = 1000000 };
 
-/* One record on its way. */
+/* The state for translating one record. */
 struct record {
     struct consul_import *import;
     struct slice packed;
-    json_t *json; /* of all but keys */
+    json_t *json; /* the record as JSON; NULL for KV entries */
     struct buffer *piece;
     struct buffer bytes, lists[3];
     struct errmsg err;
@@ -26,7 +28,8 @@ static struct slice text_of(const json_t *object, const char *name)
     return json_slice(json_object_get(object, name));
 }
 
-/* Of the member `path`. */
+/* Reads CreateIndex and ModifyIndex from the member `path`, fills in missing values, and tracks the
+ * highest index. */
 static void read_indexes(struct record *record, const char *path, uint64_t *create,
                          uint64_t *modify)
 {
@@ -40,7 +43,8 @@ static void read_indexes(struct record *record, const char *path, uint64_t *crea
     *highest = *modify > *highest ? *modify : *highest;
 }
 
-/* Appends what record->bytes has. Tables of the catalog take a node's name for `key`. */
+/* Appends the value in record->bytes as a restore record. For catalog tables, `key` is the node's
+ * name. */
 static bool put(struct record *record, enum store_table table, struct slice key, struct slice id)
 {
     bool ok = !record->bytes.failed;
@@ -137,7 +141,8 @@ static bool take_check(struct record *record, const json_t *json, struct slice n
     return put(record, STORE_CHECK, node, check.id);
 }
 
-/* Each of a node's services and checks repeats the node. */
+/* Imports a registration. Consul repeats the node in the record of each of its services and
+ * checks. */
 static bool take_registration(struct record *record)
 {
     const json_t *in = record->json, *service = json_object_get(in, "Service"),
@@ -151,7 +156,8 @@ static bool take_registration(struct record *record)
             catalog_json_pack_map(&record->lists[0], json_object_get(in, "TaggedAddresses")),
         .meta = catalog_json_pack_map(&record->lists[1], json_object_get(in, "NodeMeta"))};
 
-    if (text_of(in, "PeerName").size > 0) { /* Its name may be that of a node of our own. */
+    /* A peer's node could have the same name as a local node. */
+    if (text_of(in, "PeerName").size > 0) {
         record->import->dropped[CONSUL_REGISTER]++;
         return true;
     }
@@ -230,7 +236,7 @@ static bool take_acl(struct record *record, enum acl_kind kind)
     record->import->had_acls = true;
     if (token && (form.record.rules.size > 0 || form.record.id.size == 0)) {
         record->import
-            ->dropped[CONSUL_OLD_TOKEN]++; /* Without its rules it might be allowed more. */
+            ->dropped[CONSUL_OLD_TOKEN]++; /* Without its legacy rules, it could allow more. */
         return true;
     }
     record->import->dropped[CONSUL_POLICY] +=
@@ -238,7 +244,7 @@ static bool take_acl(struct record *record, enum acl_kind kind)
     record->import->taken[STORE_ACL]++;
     read_indexes(record, "", &form.record.create_index, &form.record.modify_index);
     (void)wall_parse(text_of(in, "CreateTime"),
-                     &form.record.created_ms); /* Only tokens have one. */
+                     &form.record.created_ms); /* Only tokens have a CreateTime. */
     const bool ok =
         json_array_size(form.policies) + json_array_size(form.roles) +
                 json_array_size(form.services) + json_array_size(form.nodes) <=
@@ -253,7 +259,8 @@ static bool take_acl(struct record *record, enum acl_kind kind)
     return ok;
 }
 
-/* Two namespaces may have the same key, and one would be lost. */
+/* Returns whether the record is in a non-default namespace or partition. Such records are rejected,
+ * because two namespaces may use the same key and one value would be lost. */
 static bool is_enterprise(struct slice packed)
 {
     static const char *const paths[] = {"Namespace", "Partition", "Service.Namespace",
@@ -303,7 +310,7 @@ static bool take(struct record *record, uint8_t type)
         return record_open(record, true) && take_acl(record, type == CONSUL_TOKEN  ? ACL_TOKEN
                                                              : type == CONSUL_ROLE ? ACL_ROLE
                                                                                    : ACL_POLICY);
-    case CONSUL_INDEX: /* Without this one anybody could get a management token. */
+    case CONSUL_INDEX: /* Without the bootstrap index, anyone could bootstrap ACLs again. */
         if (slice_equal(pack_text(record->packed, "Key"), SLICE_LITERAL(CONSUL_BOOTSTRAP_INDEX))) {
             buffer_put_u64(&record->bytes, pack_number(record->packed, "Value"));
             restore_record_put(record->piece, STORE_ACL, ACL_BOOTSTRAP_KEY,
@@ -362,7 +369,8 @@ struct consul_import consul_import_begin(const char *datacenter)
 
 void consul_import_report(const struct consul_import *import, struct buffer *out)
 {
-    /* "": Consul's own bookkeeping, which nobody misses. */
+    /* The names of the skipped record types. An empty name marks Consul's internal bookkeeping,
+     * which is not reported. */
     /* clang-format off */
     static const char *const kinds[UINT8_MAX + 1] = {
         [CONSUL_REGISTER] = "registrations of peered clusters",

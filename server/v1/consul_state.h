@@ -1,9 +1,10 @@
 #ifndef SERVER_V1_CONSUL_STATE_H
 #define SERVER_V1_CONSUL_STATE_H
 
-/* state.bin of Consul's archives, read (1.8 to 1.22) and written (as 1.8.7 does): a MessagePack
- * map, then records, each a byte of type and one value. Those of the catalog and of ACLs go by way
- * of their JSON, so the endpoints' rules count. From any thread. Source: tests/wire. */
+/* Reads the state.bin of archives from Consul 1.8 to 1.22, and writes it as Consul 1.8.7 does. The
+ * file is a MessagePack map followed by records, each of which is a type byte and one value.
+ * Catalog and ACL records are converted through JSON so that the HTTP endpoints' parsers and
+ * encoders apply to them. Any thread may call these functions. Source: tests/wire. */
 
 #include "server/snapshot/archive.h"
 
@@ -21,27 +22,29 @@ enum consul_type {
 };
 #define CONSUL_BOOTSTRAP_INDEX "acl-token-bootstrap"
 
-enum { CONSUL_RECORD_BYTES_MAX = 4 * 1024 * 1024 }; /* of one that is taken over */
+enum { CONSUL_RECORD_BYTES_MAX = 4 * 1024 * 1024 }; /* maximum size of one imported record */
 
-/* It owns nothing. */
+/* The state of an import. It owns no memory and needs no cleanup. */
 struct consul_import {
-    struct archive_import archive; /* for archive_open */
+    struct archive_import archive; /* Pass this to archive_open. */
     bool had_acls;
-    /* Private. */
+    /* The remaining fields are private. */
     const char *datacenter;
-    struct slice node;   /* of the last registration */
-    uint64_t last_index; /* of the header: for records without one */
+    struct slice node;   /* the node of the previous registration */
+    uint64_t last_index; /* LastIndex from the header; the default for records without an index */
     uint64_t taken[STORE_TABLE_COUNT];
-    uint64_t dropped[UINT8_MAX + 1]; /* by type */
+    uint64_t dropped[UINT8_MAX + 1]; /* number of skipped records of each type */
 };
 
-/* `datacenter`, which is borrowed, becomes that of all nodes. */
+/* Returns the initial state of an import. All imported nodes are placed in `datacenter`, which is
+ * borrowed for the duration of the import. */
 struct consul_import consul_import_begin(const char *datacenter);
-/* After all was read: appends a line with what is taken over, and one, "Left out: ..", for each
- * kind of what is not. Nothing for an archive of ours. */
+/* Appends a summary once the archive has been read: one line for the imported records, and a "Left
+ * out:" line for each kind of skipped record. Appends nothing for a Proconsul archive. */
 void consul_import_report(const struct consul_import *import, struct buffer *out);
 
-/* An archive_export. Nodes go without id and serfHealth: so Consul keeps them, and their sessions,
+/* Writes the store as a Consul state.bin. See archive_export for the parameters and errors. Nodes
+ * are written without their ID and serfHealth check, so that Consul keeps them and their sessions
  * until their agents have joined. */
 int consul_export(struct store *store, const char *folder, int fd, struct snapshot_meta *meta,
                   struct errmsg *err);

@@ -1,6 +1,6 @@
-/* /v1/coordinate/...: network coordinates. Nodes send theirs often, and a lost one does little
- * harm. So, as in Consul, updates are gathered, and written to the log together every few
- * seconds. */
+/* Implements the /v1/coordinate/ endpoints for network coordinates. Nodes send updates often, and
+ * losing one does little harm. As in Consul, updates are therefore collected and written to the
+ * Raft log in batches every few seconds. */
 
 #include <assert.h>
 #include <math.h>
@@ -23,11 +23,11 @@
 
 enum {
     COORDINATE_PERIOD_MS = 5000,
-    COORDINATE_PENDING_MAX =
-        5 * COORDINATE_BATCH_MAX, /* in a period; more are dropped, as in Consul */
+    /* maximum updates per period; as in Consul, the rest are dropped */
+    COORDINATE_PENDING_MAX = 5 * COORDINATE_BATCH_MAX,
 };
 
-/* The updates of this period. */
+/* The updates collected during the current period. */
 struct coordinates {
     struct replica *replica;
     uv_timer_t timer;
@@ -35,11 +35,11 @@ struct coordinates {
     struct {
         char *node;
         size_t node_bytes;
-        struct coordinate coordinate; /* `node` borrows from above */
+        struct coordinate coordinate; /* Its `node` points to the copy above. */
     } pending[COORDINATE_PENDING_MAX];
 };
 
-/* --- gathering --- */
+/* --- Batching --- */
 
 static void coordinates_on_proposed(void *context, enum replica_error error,
                                     const struct command_result *result)
@@ -107,7 +107,7 @@ struct coordinates *v1_coordinates_new(uv_loop_t *loop, struct replica *replica)
 
     if (coordinates != NULL) {
         coordinates->replica = replica;
-        (void)uv_timer_init(loop, &coordinates->timer); /* Never fails. */
+        (void)uv_timer_init(loop, &coordinates->timer); /* This cannot fail. */
         coordinates->timer.data = coordinates;
     }
     return coordinates;
@@ -118,7 +118,8 @@ size_t v1_coordinates_count(const struct coordinates *coordinates)
     return coordinates->count;
 }
 
-/* Replaces an earlier update of the same node. False: no memory. */
+/* Queues an update, replacing any earlier one for the same node. Returns false when out of
+ * memory. */
 static bool coordinates_add(struct coordinates *coordinates, const struct coordinate *told)
 {
     size_t at = 0;
@@ -153,7 +154,7 @@ static bool coordinates_add(struct coordinates *coordinates, const struct coordi
     return true;
 }
 
-/* --- this node's own --- */
+/* --- This node's own coordinate --- */
 
 struct coordinate v1_own_coordinate(const struct v1 *v1)
 {
@@ -173,7 +174,8 @@ void v1_tell_coordinate(struct v1 *v1)
 {
     const struct coordinate own = v1_own_coordinate(v1);
 
-    (void)coordinates_add(v1->coordinates, &own); /* Without memory the next one will do. */
+    /* If this fails, the next update makes up for it. */
+    (void)coordinates_add(v1->coordinates, &own);
 }
 
 /* --- PUT /v1/coordinate/update --- */
@@ -281,7 +283,7 @@ static void update_take(struct http_request *request, const json_t *root)
     if (!http_check_datacenter(request, 0)) {
         return;
     }
-    if (update.coord == NULL) { /* Consul drops the connection here. */
+    if (update.coord == NULL) { /* Consul closes the connection in this case. */
         http_reply_error(request, 400, "Request decode failed: missing Coord");
         return;
     }
@@ -293,13 +295,13 @@ static void update_take(struct http_request *request, const json_t *root)
     } else if (!caller_may(&request->caller, RESOURCE_NODE, coordinate.node, ACCESS_WRITE)) {
         http_reply_denied(request);
     } else if (coordinate.node.size > CATALOG_NAME_BYTES_MAX) {
-        /* No node can have such a name: the update would be dropped in the end. */
+        /* No node can have such a long name, so the update would be dropped anyway. */
         http_reply_empty(request, 200);
     } else if (update.segment.size == 0 &&
                !coordinates_add(v1_of(request)->coordinates, &coordinate)) {
         http_reply_error(request, 500, "out of memory");
     } else {
-        /* Only Consul Enterprise has other segments: their updates are dropped. */
+        /* An update for a named segment is dropped, because only Consul Enterprise has segments. */
         http_reply_empty(request, 200);
     }
 }
@@ -314,7 +316,7 @@ static void coordinate_update(struct http_request *request)
     }
 }
 
-/* --- reading --- */
+/* --- Reading --- */
 
 void v1_put_coord(struct buffer *out, const struct coordinate *coordinate)
 {
@@ -340,7 +342,7 @@ void v1_put_coordinate(struct buffer *out, const struct coordinate *coordinate)
     buffer_append_char(out, '}');
 }
 
-/* Whether ?segment names the empty one, in which all nodes are. */
+/* Returns whether ?segment selects the default (empty) segment, which contains all nodes. */
 static bool segment_wanted(const struct http_request *request)
 {
     return http_param_value(request, "segment").size == 0;
@@ -424,7 +426,8 @@ static void coordinate_node(struct http_request *request)
     coordinate_read(request, (struct http_read_spec){.run = coordinate_run_node});
 }
 
-/* Consul measures from its own servers, so they stand at the origin. */
+/* Reports this server at the origin, because Consul measures WAN distances from the local
+ * servers. */
 static void coordinate_datacenters(struct http_request *request)
 {
     const struct config *config = v1_of(request)->config;

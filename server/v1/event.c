@@ -1,4 +1,4 @@
-/* /v1/event/...: user events. */
+/* Implements the /v1/event/ endpoints for user events. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -16,9 +16,9 @@
 
 static const struct slice event_new_leader = SLICE_LITERAL("consul:new-leader");
 
-/* --- which agents an event is for --- */
+/* --- Event filters --- */
 
-/* Whether a service of this agent matches the filters. */
+/* Returns whether any local service matches the service and tag filters. */
 static bool event_service_matches(const struct agent *agent, struct regex *service,
                                   struct regex *tag)
 {
@@ -44,8 +44,8 @@ static bool event_service_matches(const struct agent *agent, struct regex *servi
     return false;
 }
 
-/* False: another server accepted a filter that this one cannot read. Then the event is not for
- * it. */
+/* Compiles a filter. Returns false if this agent cannot parse a filter that the sender accepted,
+ * and the event is then ignored here. */
 static bool event_compile(struct slice pattern, struct regex **out)
 {
     struct errmsg ignored;
@@ -78,8 +78,8 @@ static void event_on_event(void *context)
 {
     struct agent *agent = ((struct v1 *)context)->agent;
 
-    if (agent != NULL) {        /* Not there while the server starts or stops. */
-        agent_wake_soon(agent); /* Gossip is at work: no request must run from here. */
+    if (agent != NULL) {        /* The agent is NULL during startup and shutdown. */
+        agent_wake_soon(agent); /* Defer, because requests must not run inside gossip code. */
     }
 }
 
@@ -91,7 +91,7 @@ struct events *v1_events_new(struct v1 *v1)
     return events_new(&handlers);
 }
 
-/* --- what gossip tells --- */
+/* --- Gossip callbacks --- */
 
 void v1_hear(struct v1 *v1, const struct gossip_event *event)
 {
@@ -114,15 +114,16 @@ void v1_tell_leader(struct v1 *v1)
 {
     struct pool *pool = membership_pool(v1->membership);
 
-    /* It always fits. */
+    /* This event is always small enough to send. */
     (void)gossip_fire(pool_gossip(pool), pool_now_us(), event_new_leader,
                       slice_from_text(v1->config->node_name));
     pool_wake(pool);
 }
 
-/* --- firing --- */
+/* --- Firing events --- */
 
-/* Checks that the parameter is a regular expression. False: it has answered. */
+/* Checks that the parameter is a valid regular expression. If it is not, sends an error response
+ * and returns false. */
 static bool event_check_filter(struct http_request *request, const char *name)
 {
     const struct slice pattern = http_param_value(request, name);
@@ -155,7 +156,7 @@ static void event_put(struct buffer *out, const struct event *event, uint64_t lt
     buffer_append_char(out, '}');
 }
 
-/* Sends the event to all agents, and answers. */
+/* Broadcasts the event to all agents and sends the response. */
 static void event_send(struct http_request *request, const struct event *event)
 {
     const struct v1 *v1 = v1_of(request);
@@ -169,7 +170,7 @@ static void event_send(struct http_request *request, const struct event *event)
         return;
     }
     metrics_count(v1->metrics, METRIC_EVENT_FIRE, 1);
-    event_put(&json, event, 0); /* Consul answers before the event has its ltime. */
+    event_put(&json, event, 0); /* Consul's response also has an LTime of 0. */
     if (json.failed) {
         http_reply_failure(request, 0, store_strerror(STORE_ENOMEM));
     } else {
@@ -188,7 +189,7 @@ static void event_fire(struct http_request *request)
         .tag_filter = http_param_value(request, "tag"),
     };
 
-    /* Consul's agent has made the event already. */
+    /* For an RPC call, the Consul agent has already encoded the event in the body. */
     if (http_is_call(request) &&
         (!events_decode(SLICE_LITERAL("consul:event:"), request->body, &event) ||
          !slice_equal(event.name, request->rest))) {
@@ -224,15 +225,16 @@ static void event_fire(struct http_request *request)
     }
 }
 
-/* --- listing --- */
+/* --- Listing events --- */
 
 struct event_wait {
     struct agent_waiter waiter;
     struct http_request *request;
-    uint64_t index; /* that the client has; 0: it does not wait */
+    uint64_t index; /* the index that the client has seen; 0 if the query does not block */
 };
 
-/* As Consul computes it, from both halves of the id. So a later event may have a lower index. */
+/* Derives an index from the two halves of the event's ID, as Consul does. A later event may
+ * therefore have a lower index. */
 static uint64_t event_index(const struct event *event)
 {
     uint64_t halves[2] = {0, 0};
@@ -244,7 +246,7 @@ static uint64_t event_index(const struct event *event)
     return index > 0 ? index : 1;
 }
 
-/* Appends the list, oldest first; returns the newest one's index, 1 for none. */
+/* Appends the events, oldest first. Returns the index of the newest one, or 1 if there are none. */
 static uint64_t event_put_list(struct http_request *request, struct buffer *out)
 {
     const struct events *events = v1_of(request)->events;
@@ -316,7 +318,7 @@ static void event_on_free(struct http_request *request)
 
 static void event_list(struct http_request *request)
 {
-    if (!http_parse_wait(request)) { /* Other common parameters have no effect. */
+    if (!http_parse_wait(request)) { /* The other common parameters are ignored. */
         return;
     }
     struct event_wait *wait = calloc(1, sizeof(*wait));

@@ -1,4 +1,5 @@
-/* /v1/health/...: checks and services with their checks, from the local store. */
+/* Implements the /v1/health/ endpoints, which list checks and service instances from the local
+ * store. */
 
 #include "kv/catalog/catalog.h"
 #include "server/json/catalog_json.h"
@@ -9,14 +10,15 @@ enum {
     HEALTH_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_EFFECTIVE | HTTP_READ_ERROR_HEADERS,
 };
 
-/* --- lists of checks --- */
+/* --- Lists of checks --- */
 
 static bool health_check_has_state(const struct catalog_check *check, struct slice state)
 {
     return slice_equal(state, SLICE_LITERAL("any")) || slice_equal(state, check->status);
 }
 
-/* ?node-meta selects checks by their node. It has no effect where the path names the node. */
+/* Returns whether the check's node matches ?node-meta. The parameter is ignored if the path already
+ * names the node. */
 static bool health_check_meta_matches(const struct http_request *request, struct store_txn *txn,
                                       const struct catalog_check *check)
 {
@@ -79,7 +81,7 @@ static bool health_wants_state(const struct http_request *request,
 static bool health_wants_service(const struct http_request *request,
                                  const struct catalog_check *check)
 {
-    /* A node's check may have a service name, too. */
+    /* A node-level check can also have a service name. */
     return slice_equal_nocase(check->service_name, request->rest);
 }
 
@@ -125,8 +127,8 @@ static int health_piece_service_checks(struct http_request *request, struct stor
     return listing_piece(request, txn, piece, &source);
 }
 
-/* A blocking query waits for `topic` of what the path names; for a state, which has none of its
- * own, for all checks. */
+/* Starts a listing of checks. If `named` is set, a blocking query watches `topic` for the name in
+ * the path. Otherwise it watches the whole topic. */
 static void health_start_checks(struct http_request *request, const char *missing, bool named,
                                 enum store_topic topic,
                                 int (*piece)(struct http_request *request, struct store_txn *txn,
@@ -168,7 +170,7 @@ static void health_service_checks(struct http_request *request)
                         health_piece_service_checks);
 }
 
-/* --- services with their checks --- */
+/* --- Services with their checks --- */
 
 static bool health_parse_passing(const struct http_request *request, bool *passing);
 
@@ -176,7 +178,8 @@ int v1_put_health(struct listing *listing, const struct catalog_node *node,
                   const struct catalog_service *service)
 {
     const struct http_request *request = listing->request;
-    /* HealthFilterType of later agents: 1 is without critical instances, 2 only passing ones. */
+    /* Newer Consul agents send a HealthFilterType: 1 excludes critical instances, and 2 keeps only
+     * passing ones. */
     const struct slice filter =
         http_is_call(request) ? http_param_value(request, "health-filter") : SLICE_EMPTY;
     const struct catalog_check *check;
@@ -232,7 +235,7 @@ static int health_piece_service(struct http_request *request, struct store_txn *
     return listing_piece(request, txn, piece, &source);
 }
 
-/* Reads ?passing, ?passing= and ?passing=BOOL, as Go reads booleans. */
+/* Parses ?passing, which is empty (true) or a Go boolean. Returns false if the value is invalid. */
 static bool health_parse_passing(const struct http_request *request, bool *passing)
 {
     static const struct {
@@ -258,7 +261,8 @@ static bool health_parse_passing(const struct http_request *request, bool *passi
     return false;
 }
 
-/* The checks that all listings of services with their checks begin with. False: it has answered. */
+/* Validates the parameters shared by all service health listings. On failure, sends an error
+ * response and returns false. */
 static bool health_check_service(struct http_request *request)
 {
     bool passing;
@@ -281,7 +285,8 @@ static void health_service(struct http_request *request)
     }
 }
 
-/* Lists instances for Connect, and ingress gateways: there are none without Connect. */
+/* Proconsul has no Connect, so the lists of Connect instances and ingress gateways are always
+ * empty. */
 static void health_connect(struct http_request *request)
 {
     if (health_check_service(request)) {

@@ -1,207 +1,268 @@
 #!/usr/bin/env python3
-"""The tables in docs/ say what the code says.
+"""Checks that the documentation agrees with the code.
 
-docs/reference/configuration.md: every key of server/config/config_keys.c, in its order, with what becomes of it.
-docs/reference/metrics.md: every metric of server/base/metrics_table.h and metrics.c.
-docs/reference/limits.md: every constant whose name says _MAX (or _LIMIT), with its value and file.
+- The tables of configuration keys, metrics and constants equal what the sources generate.
+- Each value in docs/reference/limits.md equals the constant that its row names.
+- Each relative link in a Markdown file leads to an existing file and heading.
+- Each source path in a Markdown file, and each docs/ path in any file, exists.
 
-    check_docs.py           compares; the last line is "N passed, M failed" (tables)
-    check_docs.py --write   brings the tables up to date; texts in the last column are kept
+    check_docs.py           prints one line per problem, then "N passed, M failed" (checks)
+    check_docs.py --write   regenerates the tables first
 """
+import argparse
 import ast
-import glob
+import collections
+import difflib
+import functools
 import os
+import pathlib
 import re
 import sys
 
-ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-USES = {"HONOURED": "honoured", "IGNORED": "no effect", "ALWAYS": "always", "REFUSED": "refused"}
-TABLES = (("config_keys", ""), ("config_service_keys", "service."), ("config_check_keys", "check."))
-BEGIN, END = "<!-- table: %s -->", "<!-- end of table -->"
+ROOT = pathlib.Path(__file__).resolve().parent.parent
+SOURCE_DIRECTORIES = ("raft", "kv", "session", "dns", "server")
+LIMITS_PAGE = "docs/reference/limits.md"
+STRING_LITERALS = r'(?:"[^"]*"\s*)+'
 
 
 def read(path):
-    with open(os.path.join(ROOT, path), encoding="utf-8") as file:
-        return file.read()
+    return (ROOT / path).read_text(encoding="utf-8", errors="replace")
 
 
-# --- configuration keys ---
+@functools.cache
+def project_files():
+    """Returns the relative path of every file, except build output and hidden directories."""
+    paths = []
+    for directory, subdirectories, names in os.walk(ROOT):
+        subdirectories[:] = [name for name in subdirectories
+                             if not name.startswith(".") and name not in ("build", "__pycache__")]
+        paths += [os.path.relpath(os.path.join(directory, name), ROOT) for name in names]
+    return sorted(path for path in paths if (ROOT / path).is_file())
+
+
+def concatenate(literals):
+    """Returns the text of adjacent C string literals."""
+    return "".join(re.findall(r'"([^"]*)"', literals))
+
+
+# --- Configuration keys and metrics ---
+
+KEY_TABLES = {"config_keys": "", "config_service_keys": "service.", "config_check_keys": "check."}
+KEY_STATUS = {"HONOURED": "supported", "IGNORED": "ignored", "ALWAYS": "always true", "REFUSED": "refused"}
+
 
 def config_rows():
     text = read("server/config/config_keys.c")
+    notes = dict(re.findall(r"static const char (\w+)\[\] =\s*(%s);" % STRING_LITERALS, text))
     rows = []
-    for table, prefix in TABLES:
-        body = re.search(r"%s\[\] = \{(.*?)\n\};" % table, text, re.S).group(1)
+    for table, prefix in KEY_TABLES.items():
+        body = re.search(r"%s\[\] = \{(.*?)\n\};" % table, text, re.S)[1]
         for path, kind, use, note in re.findall(
-                r'\{\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+),\s*(NULL|(?:"[^"]*"\s*)+)\}', body):
-            note = "" if note == "NULL" else "".join(re.findall(r'"([^"]*)"', note))
-            rows.append(("`%s%s`" % (prefix, path), kind.lower(), USES[use], note))
+                r'\{\s*"([^"]+)",\s*CONFIG_(\w+),\s*CONFIG_(\w+),\s*(\w+|%s)\}' % STRING_LITERALS, body):
+            rows.append(("`%s%s`" % (prefix, path), kind.lower(), KEY_STATUS[use], concatenate(notes.get(note, note))))
     return rows
-
-
-# --- metrics ---
-
-def joined(text):
-    """The C literals one after the other."""
-    return "".join(re.findall(r'"([^"]*)"', text))
 
 
 def metric_rows():
-    texts = r'((?:"[^"]*"\s*)+)'
     rows = []
     for kind, name, label, text in re.findall(
-            r'^METRIC\(\w+,\s*(\w+),\s*"([^"]+)",\s*"([^"]*)",\s*%s\)' % texts,
+            r'^METRIC\(\w+,\s*(\w+),\s*"([^"]+)",\s*"([^"]*)",\s*(%s)\)' % STRING_LITERALS,
             read("server/base/metrics_table.h"), re.M):
-        rows.append(("`%s%s`" % (name, "{%s}" % label if label else ""), kind.lower(), joined(text)))
+        rows.append(("`%s%s`" % (name, "{%s}" % label if label else ""), kind.lower(), concatenate(text)))
     for name, kind, text in re.findall(
-            r'\{"(process_[^"]+)", "(\w+)",\s*%s,' % texts, read("server/base/metrics.c")):
-        rows.append(("`%s`" % name, kind, joined(text)))
+            r'\{"(process_[^"]+)",\s*"(\w+)",\s*(%s),' % STRING_LITERALS, read("server/base/metrics.c")):
+        rows.append(("`%s`" % name, kind, concatenate(text)))
     return sorted(rows)
 
 
-# --- limits ---
+# --- Constants ---
 
-def strip_comments(text):
-    return re.sub(r"/\*.*?\*/|//[^\n]*", " ", text, flags=re.S)
+Constant = collections.namedtuple("Constant", "path name expression comment")
+COMMENT = r"/\*((?:(?!\*/).)*)\*/"
 
 
-def constants_of(path):
-    """name -> (expression, comment) of the file's enum constants and object-like macros."""
+def comment_on(text, start):
+    """Returns the comment behind the definition at `start`, or else the one directly above it."""
+    line_start = text.rfind("\n", 0, start) + 1
+    match = re.compile(r"(?:=\n|[^\n])*?" + COMMENT, re.S).match(text, start)
+    if match is None and text[:line_start].endswith("*/\n"):
+        opening = text.rfind("/*", 0, line_start)
+        if not text[text.rfind("\n", 0, opening) + 1:opening].strip():
+            match = re.compile(COMMENT, re.S).match(text, opening)
+    return " ".join(re.sub(r"\n\s*\*", " ", match[1]).split()) if match else ""
+
+
+def constants_in(path):
+    """Returns the file's enum constants that have an initializer, and its object-like macros."""
     text = read(path)
-    found = {}
-    bare = strip_comments(text)
-    for body in re.findall(r"\benum\b[^;{(]*\{(.*?)\}", bare, re.S):
-        for name, expression in re.findall(r"\b([A-Z][A-Z0-9_]*)\s*=\s*([^,}]+)", body):
-            found[name] = " ".join(expression.split())
-    for name, expression in re.findall(r"^#define[ \t]+([A-Z][A-Z0-9_]*)[ \t]+(.+)$", bare, re.M):
-        found[name] = " ".join(expression.split())
-    comments = {}
-    for name in found:
-        match = re.search(r"\b%s\b\s*=?[^\n;]*?/\*(.*?)\*/" % name, text, re.S)
-        line = re.search(r"^[^\n]*\b%s\b\s*(=|\()?[^\n]*" % name, text, re.M)
-        if match and line and "\n" not in text[match.start():match.start() + text[match.start():].index("/*")]:
-            comments[name] = " ".join(match.group(1).replace("*", " ").split())
-    return found, comments
+    # Comments become blanks of the same length, so that offsets stay valid.
+    code = re.sub(COMMENT, lambda match: re.sub(r"[^\n]", " ", match[0]), text, flags=re.S)
+    matches = list(re.finditer(r"^#define[ \t]+([A-Z][A-Z0-9_]*)[ \t]+(\S.*)$", code, re.M))
+    for body in re.finditer(r"\benum\b[^;{(]*\{(.*?)\}", code, re.S):
+        matches += re.compile(r"\b([A-Z][A-Z0-9_]*)\s*=\s*([^,}]+)").finditer(code, *body.span(1))
+    return [Constant(path, match[1], " ".join(match[2].split()), comment_on(text, match.start())) for match in matches]
 
 
-def evaluate(expression, constants, depth=0):
-    """The value of a C constant expression of integers, or None."""
-    expression = re.sub(r"\((?:size_t|int|unsigned|u?int\d+_t)\)", "", expression)
-    text = re.sub(r"\b(?:U?INT(?:8|16|32|64)_C)\(([^)]*)\)", r"(\1)", expression)
+@functools.cache
+def constants():
+    return sorted(constant for path in project_files()
+                  if path.split("/")[0] in SOURCE_DIRECTORIES and path.endswith((".c", ".h"))
+                  for constant in constants_in(path))
+
+
+def find_constant(name, path=None):
+    """Returns the constant of that name, preferably the one in `path`, or None."""
+    return min((constant for constant in constants() if constant.name == name),
+               key=lambda constant: constant.path != path, default=None)
+
+
+def value_of(constant):
+    """Returns the value of an integer constant, or None if it needs a compiler (sizeof)."""
+    text = re.sub(r"\((?:size_t|int|unsigned|u?int\d+_t)\)|\bU?INT\d+_C\b", "", constant.expression)
     text = re.sub(r"\b(0[xX][0-9a-fA-F]+|\d+)[uUlL]+\b", r"\1", text).replace("/", "//")
     try:
-        tree = ast.parse(text, mode="eval")
+        tree = ast.parse(text.strip(), mode="eval")
     except SyntaxError:
         return None
+    values = {}
     for node in ast.walk(tree):
-        if isinstance(node, ast.Name):
-            value = evaluate(constants[node.id], constants, depth + 1) \
-                if node.id in constants and depth < 8 else None
-            if value is None:
-                return None
-            text = re.sub(r"\b%s\b" % node.id, "(%d)" % value, text)
-        elif isinstance(node, (ast.Call, ast.Attribute)):
+        if isinstance(node, (ast.Call, ast.Attribute)):
             return None
-    try:
-        return eval(text, {"__builtins__": {}})  # nothing but numbers and operators is left
-    except (ArithmeticError, SyntaxError, TypeError, NameError):
-        return None
+        if isinstance(node, ast.Name):
+            operand = find_constant(node.id, constant.path)
+            values[node.id] = value_of(operand) if operand not in (None, constant) else None
+            if values[node.id] is None:
+                return None
+    return eval(compile(tree, constant.path, "eval"), {"__builtins__": {}}, values)  # Only arithmetic is left.
 
 
-def limit_rows():
-    files = sorted(path for top in ("raft", "kv", "session", "dns", "server")
-                   for pattern in ("*.h", "*.c", "*/*.h", "*/*.c", "*/*/*.h", "*/*/*.c")
-                   for path in glob.glob(os.path.join(ROOT, top, pattern)))
-    everything, where, notes = {}, [], {}
-    for path in files:
-        relative = os.path.relpath(path, ROOT)
-        found, comments = constants_of(relative)
-        for name, expression in found.items():
-            everything.setdefault(name, expression)
-            if re.search(r"_(MAX|LIMIT)(_|$)", name):
-                where.append((name, relative, expression))
-                notes[(name, relative)] = comments.get(name, "")
+def constant_rows():
     rows = []
-    for name, relative, expression in sorted(where, key=lambda row: (row[1], row[0])):
-        value = evaluate(expression, everything)
-        rows.append(("`%s`" % name, "%d" % value if value is not None else expression, relative,
-                     notes[(name, relative)]))
+    for constant in constants():
+        if re.search(r"_(MAX|LIMIT)(_|$)", constant.name):
+            value = value_of(constant)
+            rows.append(("`%s`" % constant.name, "`%s`" % constant.expression if value is None else str(value),
+                         constant.path, constant.comment))
     return rows
 
 
-# --- comparing ---
+# --- Generated tables ---
 
-def table_of(path, name):
-    text = read(path)
-    start, end = text.index(BEGIN % name), None
-    end = text.index(END, start)
-    rows = []
-    for line in text[start:end].splitlines():
-        if line.startswith("| `"):
-            rows.append(tuple(cell.strip() for cell in line.strip().strip("|").split(" | ")))
-    return text, start, end, rows
+GENERATED = (
+    ("docs/reference/configuration.md", "keys", ("Key", "Type", "Status", "Note"), config_rows),
+    ("docs/reference/metrics.md", "metrics", ("Metric", "Type", "Description"), metric_rows),
+    ("docs/internals/constants.md", "constants", ("Constant", "Value", "File", "Description"), constant_rows),
+)
 
 
-def compare(path, name, expected, fixed):
-    """`fixed` columns must be equal; the last one is free text that must be there."""
-    rows = table_of(path, name)[3]
-    failed = 0
-    if not expected:
-        print("FAIL %s: nothing was found in the code" % path)
-        failed += 1
-    documented = {(row[0], row[2] if name == "limits" else ""): row for row in rows}
-    for row in expected:
-        shown = documented.pop((row[0], row[2] if name == "limits" else ""), None)
-        if shown is None:
-            print("FAIL %s: %s is missing" % (path, row[0]))
-        elif shown[:fixed] != row[:fixed]:
-            print("FAIL %s: %s is shown as %s, the code says %s"
-                  % (path, row[0], shown[1:fixed], row[1:fixed]))
-        else:
+def check_table(path, name, header, rows, write):
+    if not rows:
+        yield "%s: found nothing in the sources to generate the table from" % path
+        return
+    before, begin, rest = read(path).partition("<!-- table: %s -->\n" % name)
+    shown, end, after = rest.partition("<!-- end of table -->")
+    if not end:
+        yield "%s: the markers of the table '%s' are missing" % (path, name)
+        return
+    lines = ["| %s |" % " | ".join(cell.replace("|", "\\|") for cell in row) for row in [header] + rows]
+    lines.insert(1, "|" + "---|" * len(header))
+    if write:
+        (ROOT / path).write_text(before + begin + "\n".join(lines) + "\n" + end + after, encoding="utf-8")
+        return
+    for line in list(difflib.unified_diff(shown.splitlines(), lines, n=0))[2:]:
+        if not line.startswith("@@"):
+            yield "%s is out of date (run tests/check_docs.py --write): %s" % (path, line)
+
+
+# --- Limits ---
+
+BYTES = {"bytes": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
+SECONDS = {"s": 1, "minutes": 60, "hours": 3600}
+# The unit in a constant's name -> the units that the page may use for it.
+UNITS = {"BYTES": BYTES, "DAYS": {"days": 1},
+         "MS": {unit: factor * 10**3 for unit, factor in SECONDS.items()},
+         "NS": {unit: factor * 10**9 for unit, factor in SECONDS.items()}}
+
+
+def check_limits():
+    """Checks each row of the form | what | 64 KiB | what happens | `CONSTANT` |."""
+    rows = re.findall(r"^\|[^|]*\| ([^|]*) \|.*\| `([A-Z][A-Z0-9_]*)` \|$", read(LIMITS_PAGE), re.M)
+    if not rows:
+        yield "%s: no row names a constant" % LIMITS_PAGE
+    for shown, name in rows:
+        constant = find_constant(name)
+        units = next((UNITS[word] for word in name.split("_") if word in UNITS), {"": 1})
+        number, _, unit = shown.replace(",", "").partition(" ")
+        if constant is None:
+            yield "%s: %s is not in the code" % (LIMITS_PAGE, name)
+        elif not number.isdigit() or unit not in units or int(number) * units[unit] != value_of(constant):
+            yield "%s: %s is shown as %s, but the code says %s" % (LIMITS_PAGE, name, shown, value_of(constant))
+
+
+# --- Links and paths ---
+
+def prose_of(path):
+    """Returns a Markdown file without its fenced code blocks."""
+    return re.sub(r"^ *```.*?^ *```", "", read(path), flags=re.M | re.S)
+
+
+@functools.cache
+def anchors_of(path):
+    """Returns the anchors that GitHub and GitLab derive from a Markdown file's headings."""
+    anchors, seen = set(), collections.Counter()
+    for heading in re.findall(r"^#+ +(.*?) *$", prose_of(path), re.M):
+        anchor = re.sub(r"[^\w -]", "", re.sub(r"\]\([^)]*\)", "", heading).lower()).replace(" ", "-")
+        anchors.add("%s-%d" % (anchor, seen[anchor]) if seen[anchor] else anchor)
+        seen[anchor] += 1
+    return anchors
+
+
+def check_target(source, path, anchor):
+    if not (ROOT / path).exists():
+        yield "%s: %s does not exist" % (source, path)
+    elif anchor and path.endswith(".md") and anchor not in anchors_of(path):
+        yield "%s: %s has no heading #%s" % (source, path, anchor)
+
+
+def check_links():
+    for source in project_files():
+        if not source.endswith(".md"):
             continue
-        failed += 1
-    for gone in documented:
-        print("FAIL %s: %s is not in the code" % (path, gone[0]))
-        failed += 1
-    if not failed and [row[0] for row in rows] != [row[0] for row in expected]:
-        print("FAIL %s: rows are not in the code's order" % path)
-        failed += 1
-    return failed
+        text = prose_of(source)
+        for link in re.findall(r"\]\(([^)\s]+)\)", re.sub(r"`[^`\n]*`", "", text)):
+            if not re.match(r"[a-z]+:", link):
+                name, _, anchor = link.partition("#")
+                path = os.path.normpath(os.path.join(os.path.dirname(source), name)) if name else source
+                yield from check_target(source, path, anchor)
+        # Other names below raft/, kv/ and session/ are data files or endpoints.
+        for pattern in re.findall(r"`((?:server|tests)/[\w/.*-]+|(?:raft|kv|session|dns)/[\w/*-]+\.[ch])[` ]", text):
+            if not any(ROOT.glob(pattern.rstrip("/"))):
+                yield "%s: %s does not exist" % (source, pattern)
 
 
-def write(path, name, head, expected, fixed):
-    text, start, end, rows = table_of(path, name)
-    kept = {(row[0], row[2] if name == "limits" else ""): row for row in rows}
-    lines = [BEGIN % name, "| %s |" % " | ".join(head), "|%s" % ("---|" * len(head))]
-    for row in expected:
-        old = kept.get((row[0], row[2] if name == "limits" else ""))
-        note = row[fixed] if len(row) > fixed else ""
-        if name == "limits" and old is not None and len(old) > fixed and old[fixed]:
-            note = old[fixed]
-        lines.append("| %s |" % " | ".join(row[:fixed] + (note,)))
-    with open(os.path.join(ROOT, path), "w", encoding="utf-8") as file:
-        file.write(text[:start] + "\n".join(lines) + "\n" + text[end:])
+def check_docs_paths():
+    for source in project_files():
+        text = read(source)
+        if source.endswith((".c", ".h")):
+            text = re.sub(r'"\s*\n\s*"', "", text)  # The formatter may split a path between literals.
+        for path, anchor in re.findall(r"\b(docs/[\w/-]+\.(?:md|yml|json|svg|png))\b(?:#([\w-]+))?", text):
+            yield from check_target(source, path, anchor)
 
 
 def main():
-    documents = (
-        ("docs/reference/configuration.md", "keys", ("key", "type", "what becomes of it", "why"),
-         config_rows(), 4),
-        ("docs/reference/limits.md", "limits", ("constant", "value", "where", "of what"), limit_rows(), 3),
-    )
-    documents += (("docs/reference/metrics.md", "metrics", ("metric", "kind", "what"), metric_rows(), 3),)
-    passed = failed = 0
-    for path, name, head, rows, fixed in documents:
-        if "--write" in sys.argv[1:]:
-            # The notes of keys are the code's; those of limits may be better in the document.
-            write(path, name, head, rows, min(3, len(head) - 1))
-        if compare(path, name, [row[:fixed] for row in rows], fixed) == 0:
-            print("%s: %d rows agree with the code" % (path, len(rows)))
-            passed += 1
-        else:
-            failed += 1
-    print("%d passed, %d failed" % (passed, failed))
-    return 1 if failed or not passed else 0
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--write", action="store_true", help="regenerate the tables before checking")
+    write = parser.parse_args().write
+    checks = [check_table(path, name, header, rows(), write) for path, name, header, rows in GENERATED]
+    checks += [check_limits(), check_links(), check_docs_paths()]
+    failed = 0
+    for check in checks:
+        problems = list(check)
+        for problem in problems:
+            print("FAIL " + problem)
+        failed += bool(problems)
+    print("%d passed, %d failed" % (len(checks) - failed, failed))
+    return 1 if failed else 0
 
 
 if __name__ == "__main__":

@@ -731,14 +731,16 @@ static void metrics_put_process(double started_s, struct buffer *out)
         const char *name, *type, *help;
         double value;
     } rows[] = {
-        {"process_cpu_seconds_total", "counter", "Processor time used since the start, seconds",
+        {"process_cpu_seconds_total", "counter", "CPU time used since startup, in seconds",
          usage.cpu_seconds},
         {"process_max_fds", "gauge", "Maximum number of open file descriptors", usage.max_fds},
         {"process_open_fds", "gauge", "Open file descriptors", usage.open_fds},
-        {"process_resident_memory_bytes", "gauge", "Resident memory", usage.resident_bytes},
-        {"process_start_time_seconds", "gauge", "When the process started, Unix time", started_s},
-        {"process_virtual_memory_bytes", "gauge", "Virtual memory", usage.virtual_bytes},
-        {"process_virtual_memory_max_bytes", "gauge", "Maximum virtual memory",
+        {"process_resident_memory_bytes", "gauge", "Resident memory, in bytes",
+         usage.resident_bytes},
+        {"process_start_time_seconds", "gauge", "Start time of the process, in Unix time",
+         started_s},
+        {"process_virtual_memory_bytes", "gauge", "Virtual memory, in bytes", usage.virtual_bytes},
+        {"process_virtual_memory_max_bytes", "gauge", "Maximum virtual memory, in bytes",
          usage.virtual_bytes_max},
     };
 

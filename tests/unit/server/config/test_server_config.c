@@ -285,7 +285,7 @@ static const struct {
      "{" BASE ", \"service\": {\"name\": \"a\", \"check\": {\"htp\": \"\"}}}",
      "invalid config key service.check.htp (did you mean service.check.http?)"},
     {"gRPC check", "{" BASE ", \"check\": {\"name\": \"a\", \"grpc\": \"127.0.0.1:1\"}}",
-     "check.grpc is refused: checks are of type HTTP, TCP, TTL, script or alias"},
+     "check.grpc is refused: this check type is not supported"},
     {"bad interval", "{" BASE ", \"check\": {\"name\": \"a\", \"interval\": \"5\"}}",
      "check.interval: invalid duration: \"5\""},
     {"service not an object", "{" BASE ", \"services\": [1]}",

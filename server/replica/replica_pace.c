@@ -1,4 +1,4 @@
-/* When a busy leader sends, and to whom (docs/internals/speed.md).
+/* When a busy leader sends, and to whom (docs/internals/performance.md).
  *
  * A message costs its receiver a wake-up, a sync and a transaction, however little it holds. So the
  * leader gathers writes while a batch is on its way, and hurries only to the followers that make

@@ -9,26 +9,26 @@ AT_LEAST, AT_MOST = "≥", "≤"
 
 ROWS = (
     Row("put-1", "per_s", "PUT, 1 connection", "/s", None),
-    Row("put-1", "p50_ms", "PUT, 1 connection, median", "ms", None),
-    Row("put-1", "cpu_us", "PUT, 1 connection, CPU each", "µs", None),
+    Row("put-1", "p50_ms", "PUT, 1 connection, median latency", "ms", None),
+    Row("put-1", "cpu_us", "PUT, 1 connection, CPU per request", "µs", None),
     Row("put-64", "per_s", "PUT, 64 connections", "/s", (AT_LEAST, 4)),
     Row("put-64", "p99_ms", "PUT, 64 connections, 99th percentile", "ms", None),
-    Row("put-64", "cpu_us", "PUT, 64 connections, CPU each", "µs", (AT_MOST, 0.25)),
+    Row("put-64", "cpu_us", "PUT, 64 connections, CPU per request", "µs", (AT_MOST, 0.25)),
     Row("get-leader", "per_s", "GET from the leader, 64 connections", "/s", (AT_LEAST, 1.8)),
     Row("get-leader", "p99_ms", "GET from the leader, 99th percentile", "ms", None),
-    Row("get-leader", "cpu_us", "GET from the leader, CPU each", "µs", None),
+    Row("get-leader", "cpu_us", "GET from the leader, CPU per request", "µs", None),
     Row("get-follower", "per_s", "GET from a follower, 64 connections", "/s", (AT_LEAST, 1.8)),
     Row("get-follower", "p99_ms", "GET from a follower, 99th percentile", "ms", None),
-    Row("get-follower", "cpu_us", "GET from a follower, CPU each", "µs", None),
+    Row("get-follower", "cpu_us", "GET from a follower, CPU per request", "µs", None),
     Row("dns-a", "per_s", "DNS, A of `master.patroni.service.consul`", "/s", (AT_LEAST, 2)),
-    Row("dns-a", "cpu_us", "DNS, A, CPU each", "µs", None),
+    Row("dns-a", "cpu_us", "DNS, A, CPU per request", "µs", None),
     Row("dns-srv", "per_s", "DNS, SRV of `db-replica.service.consul`", "/s", (AT_LEAST, 2)),
-    Row("dns-srv", "cpu_us", "DNS, SRV, CPU each", "µs", None),
-    Row("memory-idle", "resident_mib", "memory of the five, idle", "MiB", (AT_MOST, 0.2)),
-    Row("memory-loaded", "resident_mib", "memory of the five, after the load", "MiB",
+    Row("dns-srv", "cpu_us", "DNS, SRV, CPU per request", "µs", None),
+    Row("memory-idle", "resident_mib", "memory of five servers, idle", "MiB", (AT_MOST, 0.2)),
+    Row("memory-loaded", "resident_mib", "memory of five servers, after the load", "MiB",
         (AT_MOST, 0.2)),
-    Row("memory-loaded", "anonymous_mib", "of that, not backed by files", "MiB", None),
-    Row("failover", "failover_s", "leader killed until a write is acknowledged", "s", None),
+    Row("memory-loaded", "anonymous_mib", "of which not backed by files", "MiB", None),
+    Row("failover", "failover_s", "time from killing the leader to the next acknowledged write", "s", None),
 )
 
 BEGIN, END = "<!-- table: benchmarks -->", "<!-- end of table -->"
@@ -60,7 +60,7 @@ def table(ours, theirs, rows=ROWS):
 
     `ours` and `theirs` are medians; either may lack rows, and a row that both lack is left out.
     """
-    lines = [("measured", "Proconsul", "Consul", "ratio", "bar", "met")]
+    lines = [("measured", "Proconsul", "Consul", "ratio", "target", "met")]
     missed = []
     for row in rows:
         key = row.measurement, row.figure

@@ -73,9 +73,9 @@ def test_the_table_has_medians_ratios_and_the_bars_that_are_missed():
     lines, missed = report.table(ours, theirs)
     assert lines[1:] == [
         ("PUT, 64 connections", "800 /s", "100 /s", "8.00", "≥ 4", "yes"),
-        ("PUT, 64 connections, CPU each", "50 µs", "100 µs", "0.50", "≤ 0.25", "**no**"),
+        ("PUT, 64 connections, CPU per request", "50 µs", "100 µs", "0.50", "≤ 0.25", "**no**"),
     ]
-    assert missed == ["PUT, 64 connections, CPU each"]
+    assert missed == ["PUT, 64 connections, CPU per request"]
 
 
 def test_one_product_alone_has_no_ratio_and_misses_no_bar():

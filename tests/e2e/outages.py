@@ -20,8 +20,8 @@ class Notice:
 
     def brief(self):
         """For a table."""
-        seconds = [("inserts stand still for %.0f s", self.inserts), ("DNS is wrong for %.1f s", self.names)]
-        return "; ".join([text % value for text, value in seconds if value >= 1] + self.remarks) or "nothing is noticed"
+        seconds = [("inserts stall for %.0f s", self.inserts), ("DNS is wrong for %.1f s", self.names)]
+        return "; ".join([text % value for text, value in seconds if value >= 1] + self.remarks) or "no effect"
 
     def __str__(self):
         text = "inserts stood still for %.1f s, DNS was wrong for %.1f s" % (self.inserts, self.names)
@@ -170,7 +170,7 @@ def servers_all_gone(fleet, seconds=8):
             pass
         asked += 1
     gone = Notice(fleet, start, {primary.address}, fleet.agents)
-    gone.remarks.append("queries that wait for a change return " + (
+    gone.remarks.append("blocking queries return " + (
         "%.0f times a second" % (asked / seconds) if asked > seconds else "after %.0f s" % (seconds / asked)))
     start = time.monotonic()
     for server in fleet.servers:
@@ -181,9 +181,9 @@ def servers_all_gone(fleet, seconds=8):
     settle(fleet)
     returned = Notice(fleet, start, {primary.address}, fleet.agents)
     strange = {said for said in fleet.names.said(start) if said[0].isdigit() and said != primary.address}
-    returned.remarks.append("a leader after %.1f s" % (back - start))
+    returned.remarks.append("a leader is elected after %.1f s" % (back - start))
     if strange:
-        returned.remarks.append("DNS named a former primary")
+        returned.remarks.append("DNS returned a former primary")
     return gone, returned
 
 

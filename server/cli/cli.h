@@ -84,6 +84,11 @@ struct cli_call {
     struct cli_given given[CLI_GIVEN_MAX];
 };
 
+/* In process 1 of a PID namespace, forks and returns only in the child. The parent forwards
+ * signals, reaps orphans and exits with the child's status. In any other process, does nothing.
+ * Call it before there are threads. */
+void cli_fork_if_init(void);
+
 /* Runs the command that `argv` specifies and returns the exit status. `argv[0]` is the program
  * name. Errors are printed to stderr. */
 int cli_run(int argc, char **argv);

@@ -476,6 +476,11 @@ static const struct cli_option rtt_options[] = {
     {"wan", CLI_SWITCH, NULL, "Uses WAN coordinates. Specify each server as NODE.DATACENTER."},
     CLI_END,
 };
+static const struct cli_option reload_options[] = {
+    {"socket", CLI_TEXT, "path",
+     "Uses the agent's PROCONSUL_RELOAD_SOCKET instead of HTTP. This needs no token."},
+    CLI_END,
+};
 static const struct cli_option validate_options[] = {
     {"quiet", CLI_SWITCH, NULL, "Prints nothing if the configuration is valid."},
     {"config-format", CLI_TEXT, "json|hcl",
@@ -656,6 +661,7 @@ const struct cli_command cli_commands[] = {
     {.name = "reload",
      .synopsis = "Reloads an agent's configuration",
      .arguments = "[options]",
+     .options = reload_options,
      .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "reload",
      .run = cli_reload},

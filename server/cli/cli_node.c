@@ -7,6 +7,7 @@
 
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
+#include "server/net/reload_socket.h"
 
 enum { NODE_MONITOR_SILENCE_S = 7 * 24 * 3600 }; /* The log may be quiet for days. */
 
@@ -169,7 +170,10 @@ int cli_reload(const struct cli_call *call)
 {
     struct cli_answer answer = {0};
     struct errmsg err = {""};
-    const int rc = cli_ask(call, "PUT", "/v1/agent/reload", SLICE_EMPTY, &answer, &err);
+    const char *path = cli_option(call, "socket");
+    const int rc = path != NULL
+                       ? reload_socket_request(path, &err)
+                       : cli_ask(call, "PUT", "/v1/agent/reload", SLICE_EMPTY, &answer, &err);
 
     buffer_deinit(&answer.body);
     if (rc != 0) {

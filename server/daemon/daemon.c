@@ -4,6 +4,7 @@
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sysexits.h>
 #include <unistd.h>
 
 #include "server/base/duration.h"
@@ -11,6 +12,7 @@
 #include "server/daemon/daemon_internal.h"
 #include "server/daemon/process.h"
 #include "server/net/activation.h"
+#include "server/net/reload_socket.h"
 
 enum {
     HOST_DRAIN_MS_MAX = 5000, /* how long an orderly stop waits for requests in flight */
@@ -26,6 +28,7 @@ struct host_life {
     struct host *host;
     uv_loop_t loop;
     uv_signal_t on_term, on_int, on_hup;
+    struct reload_socket reload_socket;
     uv_timer_t watchdog;
     uv_timer_t close_guard;
     uint64_t watchdog_ms;     /* how often it looks */
@@ -355,6 +358,7 @@ static void host_on_watchdog(uv_timer_t *handle)
         host_metrics_tick(host, now_ms);
         host_coordinate_tick(host, now_ms);
         host_watches_tick(host);
+        activation_tick();
     }
     if (now_ms >= life->pulse_ms) {
         life->pulse_ms = now_ms + process_pulse();
@@ -424,6 +428,7 @@ static bool host_close_handles(struct host_life *life)
     uv_close((uv_handle_t *)&life->on_int, NULL);
     uv_close((uv_handle_t *)&life->on_hup, NULL);
     uv_close((uv_handle_t *)&life->watchdog, NULL);
+    reload_socket_close(&life->reload_socket);
     (void)uv_timer_start(&life->close_guard, host_on_close_guard, HOST_CLOSE_MS_MAX, 0);
     uv_unref((uv_handle_t *)&life->close_guard);
     (void)uv_run(&life->loop, UV_RUN_DEFAULT);
@@ -438,14 +443,43 @@ static bool host_close_handles(struct host_life *life)
 
 /* --- life --- */
 
+static int host_on_reload_request(void *context, struct errmsg *err)
+{
+    return host_reload(context, err);
+}
+
+static int host_open_reload_socket(struct host_life *life, struct errmsg *err)
+{
+    const char *path = getenv("PROCONSUL_RELOAD_SOCKET");
+
+    if (path == NULL) {
+        return 0;
+    }
+    life->reload_socket.reload = host_on_reload_request;
+    life->reload_socket.context = life->host;
+    return reload_socket_open(&life->reload_socket, &life->loop, path, err);
+}
+
+/* The cluster's ports are never taken from the service manager. */
+static void host_note_cluster_ports(const struct config *config)
+{
+    activation_note_port("gossip", SOCK_STREAM, config->serf_lan, (uint16_t)config->serf_lan_port);
+    activation_note_port("gossip", SOCK_DGRAM, config->serf_lan, (uint16_t)config->serf_lan_port);
+    if (config->server) {
+        activation_note_port("RPC", SOCK_STREAM, config->bind_addr, (uint16_t)config->server_port);
+    }
+}
+
 static int host_start(struct host_life *life, struct errmsg *err)
 {
     struct host *host = life->host;
     const struct config *config = host->config;
 
-    if (host_prepare(life, err) != 0 || host_open_handles(life, err) != 0) {
+    if (activation_begin(err) != 0 || host_prepare(life, err) != 0 ||
+        host_open_handles(life, err) != 0 || host_open_reload_socket(life, err) != 0) {
         return -1;
     }
+    host_note_cluster_ports(config);
     if (!log_is_json()) {
         host_print_banner(host);
     }
@@ -488,7 +522,6 @@ int host_run(struct host *host, const struct host_role *role, void *owner, struc
     log_level_set(config->reloadable.log_level);
     process_tame_allocator(false);
     process_reset_signals();
-    activation_begin();
     host->open_files_before = process_raise_open_files();
 
     if (host_start(&life, &err) == 0) {
@@ -497,6 +530,9 @@ int host_run(struct host *host, const struct host_role *role, void *owner, struc
         (void)uv_run(&life.loop, UV_RUN_DEFAULT);
         log_write(LOG_INFO, "agent", "Requesting shutdown");
     } else {
+        if (activation_explain_failure(&err)) {
+            life.exit_status = EX_CONFIG; /* The unit does not restart after this status. */
+        }
         log_write(LOG_ERROR, "agent", "Error starting agent: error=\"%s\"", err.text);
         (void)fprintf(stderr, "==> %s\n", err.text);
     }

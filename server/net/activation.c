@@ -11,10 +11,14 @@
 #include <uv.h>
 
 #include "server/base/log.h"
+#include "server/net/stream.h"
 
 enum {
     ACTIVATION_FIRST_FD = 3,
-    ACTIVATION_NAME_BYTES = 32, /* ours are short; longer ones match none */
+    ACTIVATION_NAME_BYTES = 128,
+    ACTIVATION_ADDRESS_BYTES = 96,
+    ACTIVATION_UNIT_BYTES = ACTIVATION_NAME_BYTES + 48,
+    ACTIVATION_REJECT_BATCH = 4096, /* the kernel's default limit of a backlog */
 };
 
 struct activation_socket {
@@ -29,6 +33,7 @@ struct activation_socket {
 static struct {
     struct activation_socket sockets[ACTIVATION_SOCKETS_MAX];
     size_t count;
+    struct errmsg conflict; /* the first one that was found; empty if there is none */
 } activation;
 
 /* The IP address and port, without what else may stand in the structure. */
@@ -53,14 +58,87 @@ static bool address_equal(const struct sockaddr *a, const struct sockaddr *b)
     return false;
 }
 
-static void address_describe(const struct sockaddr_storage *address, char *out, size_t size)
+static bool address_is_ip(const struct sockaddr *address)
 {
-    char ip[64] = "?";
+    return address->sa_family == AF_INET || address->sa_family == AF_INET6;
+}
 
-    (void)uv_ip_name((const struct sockaddr *)address, ip, sizeof(ip));
-    /* The port stands at the same place in both families. */
-    (void)snprintf(out, size, "%s port %u", ip,
-                   (unsigned)ntohs(((const struct sockaddr_in *)(const void *)address)->sin_port));
+/* The port is at the same offset in both IP families. */
+static unsigned address_port(const struct sockaddr *address)
+{
+    return ntohs(((const struct sockaddr_in *)(const void *)address)->sin_port);
+}
+
+static bool address_is_wildcard(const struct sockaddr *address)
+{
+    if (address->sa_family == AF_INET) {
+        return ((const struct sockaddr_in *)(const void *)address)->sin_addr.s_addr == INADDR_ANY;
+    }
+    return IN6_IS_ADDR_UNSPECIFIED(
+        &((const struct sockaddr_in6 *)(const void *)address)->sin6_addr);
+}
+
+/* Whether a socket bound to `outer` also receives the traffic for `inner`. Both are IP addresses.
+ */
+static bool address_covers(const struct sockaddr *outer, bool v6_only, const struct sockaddr *inner)
+{
+    return address_equal(outer, inner) ||
+           (address_port(outer) == address_port(inner) && address_is_wildcard(outer) &&
+            (outer->sa_family == inner->sa_family || (outer->sa_family == AF_INET6 && !v6_only)));
+}
+
+static void address_describe(const struct sockaddr *address, int type,
+                             char out[ACTIVATION_ADDRESS_BYTES])
+{
+    char ip[64];
+
+    if (uv_ip_name(address, ip, sizeof(ip)) != 0) {
+        (void)snprintf(out, ACTIVATION_ADDRESS_BYTES, "a socket without an IP address");
+        return;
+    }
+    (void)snprintf(out, ACTIVATION_ADDRESS_BYTES, "%s port %u%s", ip, address_port(address),
+                   type == SOCK_DGRAM ? " (UDP)" : "");
+}
+
+static const struct sockaddr *socket_address(const struct activation_socket *it)
+{
+    return (const struct sockaddr *)&it->address;
+}
+
+/* systemd names a descriptor after its unit, unless the unit sets FileDescriptorName=. */
+static void socket_describe_unit(const struct activation_socket *it,
+                                 char out[ACTIVATION_UNIT_BYTES])
+{
+    const bool named = it->name[0] != '\0';
+    const bool is_unit = !named || strstr(it->name, ".socket") != NULL;
+
+    (void)snprintf(
+        out, ACTIVATION_UNIT_BYTES, "the socket unit %s%s",
+        is_unit ? "" : "with FileDescriptorName=", named ? it->name : "proconsul.socket");
+}
+
+/* Resets the waiting connections, or discards the waiting datagrams. */
+static void socket_reject_waiting(const struct activation_socket *it)
+{
+    const struct linger reset = {.l_onoff = 1};
+    char byte;
+
+    for (int i = 0; i < ACTIVATION_REJECT_BATCH; i++) {
+        if (it->type == SOCK_DGRAM) {
+            if (recv(it->fd, &byte, 1, MSG_DONTWAIT) < 0) {
+                return;
+            }
+            continue;
+        }
+        const int fd = accept4(it->fd, NULL, NULL, SOCK_CLOEXEC);
+
+        if (fd < 0) {
+            return;
+        }
+        /* If this fails, the client sees an ordinary close. */
+        (void)setsockopt(fd, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset));
+        (void)close(fd);
+    }
 }
 
 /* Reads what the descriptor is. False when it is nothing that we could listen on. */
@@ -79,6 +157,12 @@ static bool socket_inspect(struct activation_socket *out)
         return false;
     }
     size = sizeof(out->address);
+    if (out->type == SOCK_DGRAM &&
+        getpeername(out->fd, (struct sockaddr *)&out->address, &size) == 0) {
+        /* Undo what activation_end did in an earlier process. Disconnecting cannot fail. */
+        (void)connect(out->fd, &(struct sockaddr){.sa_family = AF_UNSPEC}, sizeof(struct sockaddr));
+    }
+    size = sizeof(out->address);
     return getsockname(out->fd, (struct sockaddr *)&out->address, &size) == 0 && flags >= 0 &&
            fcntl(out->fd, F_SETFL, flags | O_NONBLOCK) == 0;
 }
@@ -92,11 +176,12 @@ static void name_next(const char **names, char out[ACTIVATION_NAME_BYTES])
     *names += size + ((*names)[size] == ':');
 }
 
-void activation_begin(void)
+int activation_begin(struct errmsg *err)
 {
     const char *pid = getenv("LISTEN_PID");
     const char *count_text = getenv("LISTEN_FDS");
     const char *names = getenv("LISTEN_FDNAMES");
+    int rc = 0;
 
     /* Those of another process: it started us without clearing its environment. */
     if (pid != NULL && count_text != NULL && strtol(pid, NULL, 10) == (long)getpid()) {
@@ -113,10 +198,13 @@ void activation_begin(void)
                 break;
             }
             if (activation.count == ACTIVATION_SOCKETS_MAX || !socket_inspect(&came)) {
-                log_write(LOG_WARN, "agent",
-                          "descriptor %d from the service manager is not used: %s", fd,
-                          activation.count == ACTIVATION_SOCKETS_MAX ? "too many"
-                                                                     : "no listening socket");
+                char unit[ACTIVATION_UNIT_BYTES];
+
+                socket_describe_unit(&came, unit);
+                rc = errmsg_set(err, -1,
+                                "%s passes descriptor %d, which Proconsul cannot use; list only "
+                                "ListenStream= and ListenDatagram=, at most %d, with Accept=no",
+                                unit, fd, ACTIVATION_SOCKETS_MAX);
                 continue;
             }
             activation.sockets[activation.count++] = came;
@@ -125,6 +213,46 @@ void activation_begin(void)
     (void)unsetenv("LISTEN_PID"); /* Fails for invalid names only. */
     (void)unsetenv("LISTEN_FDS");
     (void)unsetenv("LISTEN_FDNAMES");
+    if (rc != 0) {
+        activation.conflict = *err;
+    }
+    return rc;
+}
+
+/* Records a conflict if a passed socket would make binding `address` fail. */
+static void activation_find_conflict(const char *name, int type, const struct sockaddr *address)
+{
+    for (size_t i = 0; i < activation.count && activation.conflict.text[0] == '\0'; i++) {
+        const struct activation_socket *it = &activation.sockets[i];
+        char unit[ACTIVATION_UNIT_BYTES];
+        char held[ACTIVATION_ADDRESS_BYTES], wanted[ACTIVATION_ADDRESS_BYTES];
+        int v6_only = 0;
+        socklen_t size = sizeof(v6_only);
+
+        if (it->type != type || !address_is_ip(socket_address(it))) {
+            continue;
+        }
+        (void)getsockopt(it->fd, IPPROTO_IPV6, IPV6_V6ONLY, &v6_only, &size); /* Fails for IPv4. */
+        if (address_covers(socket_address(it), v6_only != 0, address) ||
+            address_covers(address, false, socket_address(it))) {
+            socket_describe_unit(it, unit);
+            address_describe(socket_address(it), type, held);
+            address_describe(address, type, wanted);
+            (void)errmsg_set(&activation.conflict, -1,
+                             "%s listens on %s, so Proconsul cannot open %s for %s; list exactly "
+                             "the configured HTTP and DNS addresses in that unit, or disable it",
+                             unit, held, wanted, name);
+        }
+    }
+}
+
+void activation_note_port(const char *name, int type, const char *ip, uint16_t port)
+{
+    struct sockaddr_storage address;
+
+    if (stream_address(ip, port, &address) == 0) {
+        activation_find_conflict(name, type, (const struct sockaddr *)&address);
+    }
 }
 
 int activation_take(const char *name, int type, const struct sockaddr *address)
@@ -134,10 +262,10 @@ int activation_take(const char *name, int type, const struct sockaddr *address)
     for (size_t i = 0; i < activation.count; i++) {
         struct activation_socket *it = &activation.sockets[i];
 
-        if (it->type != type) {
+        if (it->type != type || !address_is_ip(socket_address(it))) {
             continue;
         }
-        if (address_equal((const struct sockaddr *)&it->address, address) ||
+        if (address_equal(socket_address(it), address) ||
             (it->taken && address_equal((const struct sockaddr *)&it->taken_for, address))) {
             found = it;
             break;
@@ -146,14 +274,17 @@ int activation_take(const char *name, int type, const struct sockaddr *address)
             found = it;
         }
     }
-    const int fd = found == NULL ? -1 : fcntl(found->fd, F_DUPFD_CLOEXEC, 0);
+    if (found == NULL) {
+        activation_find_conflict(name, type, address);
+        return -1;
+    }
+    const int fd = fcntl(found->fd, F_DUPFD_CLOEXEC, 0);
 
     if (fd >= 0 && !found->taken) {
-        char text[96];
+        char text[ACTIVATION_ADDRESS_BYTES];
 
-        address_describe(&found->address, text, sizeof(text));
-        log_write(LOG_INFO, "agent", "Serving %s on the service manager's socket: %s%s", name, text,
-                  type == SOCK_DGRAM ? " (UDP)" : "");
+        address_describe(socket_address(found), type, text);
+        log_write(LOG_INFO, "agent", "Serving %s on the service manager's socket: %s", name, text);
         found->taken = true;
         memcpy(&found->taken_for, address,
                address->sa_family == AF_INET ? sizeof(struct sockaddr_in)
@@ -162,19 +293,48 @@ int activation_take(const char *name, int type, const struct sockaddr *address)
     return fd;
 }
 
+bool activation_explain_failure(struct errmsg *err)
+{
+    if (activation.conflict.text[0] == '\0') {
+        return false;
+    }
+    *err = activation.conflict;
+    /* A client that stayed in the queue would hang, and make systemd start the service again. */
+    for (size_t i = 0; i < activation.count; i++) {
+        socket_reject_waiting(&activation.sockets[i]);
+    }
+    return true;
+}
+
 void activation_end(void)
 {
     for (size_t i = 0; i < activation.count; i++) {
         const struct activation_socket *it = &activation.sockets[i];
-        char text[96];
+        char unit[ACTIVATION_UNIT_BYTES], address[ACTIVATION_ADDRESS_BYTES];
 
-        if (!it->taken) {
-            address_describe(&it->address, text, sizeof(text));
-            log_write(
-                LOG_WARN, "agent",
-                "Nobody serves the service manager's socket \"%s\": %s%s; its clients wait in "
-                "vain",
-                it->name, text, it->type == SOCK_DGRAM ? " (UDP)" : "");
+        if (it->taken) {
+            continue;
+        }
+        socket_describe_unit(it, unit);
+        address_describe(socket_address(it), it->type, address);
+        log_write(LOG_ERROR, "agent",
+                  "%s listens on %s, which is not a configured address; clients are rejected "
+                  "there. Change that unit or the configuration",
+                  unit, address);
+        if (it->type == SOCK_DGRAM && address_is_ip(socket_address(it))) {
+            /* Once the socket is connected to itself, the kernel responds to all other senders with
+             * "port unreachable". If that fails, their datagrams are only discarded. */
+            (void)connect(it->fd, socket_address(it), sizeof(it->address));
+        }
+    }
+}
+
+void activation_tick(void)
+{
+    /* Not shutdown(): systemd shares the socket, and would fail the whole unit. */
+    for (size_t i = 0; i < activation.count; i++) {
+        if (!activation.sockets[i].taken) {
+            socket_reject_waiting(&activation.sockets[i]);
         }
     }
 }

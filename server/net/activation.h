@@ -1,26 +1,44 @@
 #ifndef SERVER_NET_ACTIVATION_H
 #define SERVER_NET_ACTIVATION_H
 
-/* Sockets that the service manager opened for this process, and keeps open when the process ends:
- * who connects or asks while it is replaced waits in a queue instead of being refused. systemd's
- * protocol, sd_listen_fds(3): LISTEN_PID, LISTEN_FDS, LISTEN_FDNAMES.
+/* Socket activation, as in sd_listen_fds(3). The service manager keeps these sockets open while the
+ * process restarts, so clients wait in a queue instead of being refused.
  *
- * Of the process, as its environment is. All functions: from the thread that starts it. */
+ * The configuration decides which addresses are served. A passed socket that it does not name
+ * rejects its clients. One that blocks a configured address makes the start fail.
+ *
+ * The state is global to the process. Call all functions from the main thread. */
 
+#include <stdbool.h>
+#include <stdint.h>
 #include <sys/socket.h>
+
+#include "kv/util/errmsg.h"
 
 enum { ACTIVATION_SOCKETS_MAX = 32 };
 
-/* Takes over what the environment names, and removes that from the environment: programs that we
- * start get neither. Call it once, before there are other threads. */
-void activation_begin(void);
+/* Takes the sockets that the environment names and removes the variables, so that child processes
+ * inherit neither. Call it once, before there are other threads. Returns 0, or -1 with `err` if
+ * there are too many descriptors or one of them is not a listening or datagram socket. */
+int activation_begin(struct errmsg *err);
 
-/* A socket for `address`: the one that is bound to it, else one that the manager calls `name` and
- * that serves no other address. `type`: SOCK_STREAM for one that listens, or SOCK_DGRAM. Returns
- * a copy, the caller's to close, or -1: there is none. */
+/* Finds the socket that is bound to `address`, or else one that is named `name` and serves no other
+ * address. `type` is SOCK_STREAM or SOCK_DGRAM. Returns an owned duplicate, or -1 if there is none
+ * and the caller must open its own. */
 int activation_take(const char *name, int type, const struct sockaddr *address);
 
-/* Logs which sockets were not taken: clients would wait there for ever. */
+/* Declares a port that the process always opens itself, for activation_explain_failure. */
+void activation_note_port(const char *name, int type, const char *ip, uint16_t port);
+
+/* Call it after a failed start. If the passed sockets conflict with the configuration, replaces
+ * `err` with a message that names the socket unit, rejects all waiting clients and returns true. */
+bool activation_explain_failure(struct errmsg *err);
+
+/* Call it after a successful start. Logs an error for each socket that was not taken. */
 void activation_end(void);
+
+/* Rejects the clients that wait at sockets that were not taken. Call it periodically after
+ * activation_end. */
+void activation_tick(void);
 
 #endif

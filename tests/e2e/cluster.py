@@ -43,7 +43,8 @@ def wait_for(what, condition, seconds):
 def blocks(page):
     """The code blocks of a page of docs/ that have a name, as in "```hcl patroni.hcl": name -> text."""
     with open(os.path.join(ROOT, "docs", page), encoding="utf-8") as file:
-        return dict(re.findall(r"^```\w+ (\S+)\n(.*?)^```", file.read(), re.M | re.S))
+        found = re.findall(r"^( *)```\w+ (\S+)\n(.*?)^\1```", file.read(), re.M | re.S)
+    return {name: re.sub("(?m)^" + indent, "", text) for indent, name, text in found}
 
 
 def free_network():

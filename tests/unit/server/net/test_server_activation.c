@@ -14,6 +14,7 @@
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -64,6 +65,7 @@ static void assert_takes(int fd, const struct sockaddr_in *address)
 static void listeners_get_their_sockets(void **state)
 {
     char pid[32];
+    struct errmsg err = {""};
     struct sockaddr_in http, dns, other = {.sin_family = AF_INET, .sin_port = htons(1)};
 
     (void)state;
@@ -78,14 +80,15 @@ static void listeners_get_their_sockets(void **state)
 
     /* Meant for another process. */
     assert_int_equal(setenv("LISTEN_PID", "1", 1), 0);
-    activation_begin();
+    assert_int_equal(activation_begin(&err), 0);
     assert_int_equal(take("http", SOCK_STREAM, &http), -1);
     assert_null(getenv("LISTEN_FDS"));
 
     assert_int_equal(setenv("LISTEN_PID", pid, 1), 0);
     assert_int_equal(setenv("LISTEN_FDS", "3", 1), 0);
     assert_int_equal(setenv("LISTEN_FDNAMES", "proconsul.socket:dns:http", 1), 0);
-    activation_begin();
+    assert_int_equal(activation_begin(&err), -1);
+    assert_non_null(strstr(err.text, "FileDescriptorName=http passes descriptor 5"));
     assert_null(getenv("LISTEN_PID"));
     assert_null(getenv("LISTEN_FDS"));
     assert_null(getenv("LISTEN_FDNAMES"));

@@ -330,8 +330,10 @@ static void help_examples(FILE *out, const char *examples)
 /* Prints the -h output for a command. The first line matches Consul's. */
 static void help_print(FILE *out, const char *name, const struct cli_command *command)
 {
-    (void)fprintf(out, "Usage: %s %s%s%s\n\n  ", cli_name, name,
-                  command->arguments[0] == 0 ? "" : " ", command->arguments);
+    const char *arguments = command->arguments != NULL ? command->arguments : "<subcommand>";
+
+    (void)fprintf(out, "Usage: %s %s%s%s\n\n  ", cli_name, name, arguments[0] == 0 ? "" : " ",
+                  arguments);
     help_wrap(out, command->synopsis, 2);
     if (command->about != NULL) {
         (void)fprintf(out, "\n  ");

@@ -53,7 +53,7 @@ struct cli_call;
 struct cli_command {
     const char *name;
     const char *synopsis;  /* one-line summary for the list of commands */
-    const char *arguments; /* usage text after the command name, such as "[options] KEY" */
+    const char *arguments; /* usage, such as "[options] KEY"; NULL means "<subcommand>" */
     const char *about;     /* longer description, or NULL */
     const char *examples;  /* example command lines without the program name, or NULL */
     const struct cli_option *options; /* the command's own options, or NULL */

@@ -179,6 +179,15 @@ def test_help_lists_the_flags(server, folder, command, listed):
     assert done.returncode == 0 and listed in done.stdout and done.stderr == ""
 
 
+def test_every_command_and_group_has_help():
+    manual = subprocess.run([BINARY, "manual"], capture_output=True, text=True, timeout=60, check=True).stdout
+    names = re.findall(r'^\.SS "([a-z][a-z-]*(?: [a-z][a-z-]*(?= ))*)', manual, re.M)
+    assert {"acl", "acl policy", "tls ca", "kv get"} < set(names)
+    for name in names:
+        done = subprocess.run([BINARY, *name.split(), "-h"], capture_output=True, text=True, timeout=60, check=False)
+        assert done.returncode == 0 and done.stdout.startswith("Usage: consul " + name), name
+
+
 def test_a_restore_brings_back_what_was_saved(server, tmp_path):
     for index in range(20):  # Several pieces on their way.
         assert server.put("restored/%d" % index, os.urandom(100_000))

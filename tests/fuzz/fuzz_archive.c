@@ -1,9 +1,11 @@
-/* An archive to restore, of arbitrary bytes: whatever a client sends is refused with a reason, or
- * its records can be given out, are what a restore takes, and amount to what it says.
+/* Fuzzes the archive reader for snapshot restores. An archive must either be rejected with an error
+ * message or yield valid records that match its own count and hash.
  *
- * The first byte says how deep the rest goes: 0 is sent as it is; 1 is compressed first, so that it
- * is read as a tar file; 2 becomes state.bin of an otherwise right archive, with its checksums
- * put right; 3 the same without, for Consul's format. */
+ * The first byte selects how the rest is wrapped:
+ * - 1: compressed, so that it is parsed as a tar file;
+ * - 2: as state.bin in a valid archive, with repaired checksums;
+ * - 3: like 2 but without the repair, to reach the parser for Consul's format;
+ * - any other value: not at all. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -27,7 +29,7 @@ static struct crc32c fuzz_crc32c;
 
 static void fuzz_remove(void)
 {
-    (void)rmdir(fuzz_folder); /* Fails when something was left in it: see below. */
+    (void)rmdir(fuzz_folder); /* Each input checks that the directory is left empty. */
 }
 
 static void fuzz_compress(struct slice bytes, struct buffer *out)
@@ -73,7 +75,7 @@ static void fuzz_member(struct buffer *out, const char *name, struct slice bytes
     fuzz_pad(out);
 }
 
-/* An archive around a state. */
+/* Builds a valid tar archive that contains `state` as state.bin. */
 static void fuzz_wrap(struct slice state, struct buffer *out)
 {
     static const char *const names[] = {"meta.json", "state.bin"};
@@ -173,7 +175,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     buffer_deinit(&state);
     buffer_deinit(&tar);
     buffer_deinit(&bytes);
-    const int removed = rmdir(fuzz_folder); /* Nothing was left. */
+    const int removed = rmdir(fuzz_folder); /* This fails if a file was left behind. */
     assert(removed == 0);
     const int made = mkdir(fuzz_folder, 0700);
     assert(made == 0);

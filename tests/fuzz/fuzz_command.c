@@ -1,7 +1,7 @@
-/* Commands as they come out of the log: any bytes at all. The input is a row of commands, each
- * behind its u16 size, applied in one transaction that is then aborted. Two things must hold: what
- * command_valid announces is what command_apply does (what is not valid stops a server, nothing
- * else does), and a command that is refused or unknown changes nothing. */
+/* Fuzzes the commands in log entries. The input is a sequence of commands, each prefixed with a u16
+ * size, which are applied in one transaction that is then aborted. command_apply must fail, which
+ * stops a server, exactly when command_valid rejects the command. A refused or unknown command must
+ * change nothing. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -14,7 +14,7 @@ enum { FUZZ_STORE_BYTES = 64 << 20, FUZZ_COMMANDS_MAX = 32 };
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* One store for all inputs: transactions are aborted, it stays empty. */
+/* Returns the store shared by all inputs. It stays empty because every transaction is aborted. */
 static struct store *fuzz_store(void)
 {
     static struct store *store;
@@ -57,7 +57,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         if (reader.failed) {
             break;
         }
-        /* A copy of its own size: a read past its end is seen. */
+        /* Use an exact-size copy, so that the sanitizer detects reads past the end. */
         char *copy = malloc(bytes.size + 1);
         assert(copy != NULL);
         memcpy(copy + 1, bytes.data, bytes.size);

@@ -1,5 +1,5 @@
-/* Whatever stands in a configuration file is taken or refused; nothing crashes, leaks or trips an
- * assertion. The same bytes are read as a duration, too. */
+/* Fuzzes the configuration file parser and the duration parser. They must accept or reject any
+ * input without a crash, leak or failed assertion. */
 
 #include <stdint.h>
 #include <stdlib.h>

@@ -1,6 +1,6 @@
-/* A query from anybody, against a small catalog: the first byte chooses transport and settings, the
- * rest is the message. Every answer must fit the client and be readable. Then the same bytes once
- * more, as what a recursor says about a name that an answer leads to. */
+/* Fuzzes DNS queries against a small catalog. The first byte selects the transport and settings,
+ * and the rest is the query. Every response must be well-formed and fit the client's size limit.
+ * The same bytes are also used as a recursor's response for a CNAME target. */
 
 #include <stdint.h>
 
@@ -12,7 +12,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 enum { FUZZ_SETTINGS = 16 };
 
 static struct dns_fixture fixture;
-/* One resolver for all inputs, as in a thread: what one answer leaves must not reach the next. */
+/* All inputs share one resolver, as queries on one thread do, to detect state that leaks from one
+ * response into the next. */
 static struct dns_resolver *resolver;
 static struct dns_zone *zones[FUZZ_SETTINGS];
 
@@ -78,13 +79,13 @@ static void check_readable(uint8_t *message, size_t size)
 {
     struct buffer text = {0};
 
-    message[0] = 0x12; /* as the printer wants it */
+    message[0] = 0x12; /* dns_fixture_print expects this message id */
     message[1] = 0x34;
     dns_fixture_print(message, size, &text);
     buffer_deinit(&text);
 }
 
-/* A zone whose answers lead to www.example.org; `said` is what a recursor answered. */
+/* Resolves names that point to www.example.org, using `said` as the recursor's response. */
 static void answer_with_recursor(const uint8_t *said, size_t size, bool tcp)
 {
     static const uint8_t name[] = "\3www\7example\3org";
@@ -127,7 +128,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     }
     const bool tcp = (data[0] & 1) != 0;
     struct dns_zone *zone = zones[(data[0] >> 1) % FUZZ_SETTINGS];
-    /* A copy of its own size: a read past its end is seen. */
+    /* Use an exact-size copy, so that the sanitizer detects reads past the end. */
     uint8_t *copy = malloc(size);
 
     DNS_REQUIRE(copy != NULL);

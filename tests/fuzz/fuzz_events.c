@@ -1,5 +1,5 @@
-/* The payload of a user event, of arbitrary bytes: it is passed over, or kept; what was kept is the
- * same after it was written and read again. */
+/* Fuzzes the payload of a user event. The event is either ignored or stored, and a decoded event
+ * must survive an encode and decode round trip. */
 
 #include <assert.h>
 #include <stdlib.h>

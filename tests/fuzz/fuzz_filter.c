@@ -1,4 +1,4 @@
-/* Filter expressions of any bytes: the first says what is filtered. */
+/* Fuzzes filter expressions. The first byte selects the kind of object to filter. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -22,7 +22,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (size == 0) {
         return 0;
     }
-    /* A copy of its own size: a read past its end is seen. */
+    /* Use an exact-size copy, so that the sanitizer detects reads past the end. */
     char *copy = malloc(size);
     assert(copy != NULL);
     memcpy(copy, data, size);

@@ -1,5 +1,5 @@
-/* A datagram of arbitrary bytes: the member that gets it stays well, sends no datagram that is too
- * long, and can still tell all it knows to another one. */
+/* Fuzzes gossip datagrams. The receiving member must not crash or send oversized datagrams, and
+ * must still be able to exchange its state with another member. */
 
 #include <assert.h>
 #include <stdlib.h>

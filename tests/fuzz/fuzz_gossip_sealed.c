@@ -1,5 +1,6 @@
-/* Sealed gossip: arbitrary bytes do not open, but any that we seal do, and come out as they were;
- * one wrong bit, and they do not. A member with a key takes them, plain ones it does not. */
+/* Fuzzes gossip encryption. A member with a key must reject unencrypted input. Any input must
+ * survive an encrypt and decrypt round trip, and decryption must fail if one bit is changed. The
+ * member then receives the input correctly encrypted. */
 
 #include "tests/fuzz/gossip_member.h"
 

@@ -1,5 +1,5 @@
-/* What comes over a connection, of arbitrary bytes: its end is found wherever it is cut, and it is
- * answered with something whole, or with nothing. */
+/* Fuzzes gossip's TCP messages. A message that is complete when scanned incrementally must also be
+ * complete when scanned at once. The response must be a complete message or empty. */
 
 #include "tests/fuzz/gossip_member.h"
 

@@ -1,4 +1,5 @@
-/* Whatever is written as HCL becomes an object or an error; nothing crashes or leaks. */
+/* Fuzzes the HCL parser, which must return either an object or an error without crashing or
+ * leaking. */
 
 #include <stdint.h>
 #include <stdlib.h>

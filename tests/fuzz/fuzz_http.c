@@ -1,5 +1,5 @@
-/* Bytes as a client would send them, in two pieces, into a connection without a socket: through
- * framing, parsing, routing and the handlers of KV, sessions and status, down to the store. */
+/* Fuzzes the HTTP server. The input is fed in two chunks to a connection without a socket. It
+ * exercises framing, parsing, routing, the KV, session and status handlers, and the store. */
 
 #include "tests/unit/support/http_fixture.h"
 
@@ -25,10 +25,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         return 0;
     }
     if (fixture.server.http == NULL) {
-        http_fixture_open(&fixture, -1); /* No listener. */
+        http_fixture_open(&fixture, -1); /* Do not open a listener. */
     }
     struct http_conn *conn = http_conn_new(fixture.server.http);
-    /* The first byte says where the rest is cut. */
+    /* The first byte selects where the rest is split. */
     const size_t cut = (size - 1) * data[0] / 256;
 
     assert(conn != NULL);
@@ -41,6 +41,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     assert(fixture.server.http->conn_count == 0);
     assert(fixture.server.http->gzip.count == 0);
     assert(watch_table_count(fixture.server.watches) == 0);
-    (void)http_fixture_close; /* The process ends with it open: it serves all inputs. */
+    (void)http_fixture_close; /* All inputs share the fixture, so it is never closed. */
     return 0;
 }

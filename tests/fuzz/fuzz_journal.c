@@ -1,5 +1,5 @@
-/* Entries of the journal as a backup may bring them: any kinds, times and texts in any order, each
- * behind its u8 size. Whatever they are, their explanation is JSON. */
+/* Fuzzes `explain` with arbitrary journal entries, such as a restored backup could contain. Each
+ * entry is prefixed with a u8 size. The explanation must always be valid JSON. */
 
 #include <assert.h>
 
@@ -11,7 +11,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static const enum journal_field subjects[] = {JOURNAL_KEY, JOURNAL_NODE, JOURNAL_SERVICE};
-    static struct store *store; /* Its transactions are aborted: it stays empty. */
+    static struct store *store; /* It stays empty because every transaction is aborted. */
     struct reader it = reader_from(slice_from((const char *)data, size));
     const struct explain_question question = {.subject = subjects[reader_u8(&it) % 3],
                                               .name = SLICE_EMPTY,

@@ -1,6 +1,6 @@
-/* Bodies of any bytes for each endpoint that decodes JSON, down to the store: the first byte says
- * which. The agent has no services and no checks: what would be registered is read as it reads
- * definitions, and encoded, and left at that. */
+/* Fuzzes the request bodies of the endpoints that decode JSON, through to the store. The first byte
+ * selects the endpoint. Agent service and check definitions are parsed and validated but not
+ * registered. */
 
 #define HTTP_FIXTURE_AGENT
 #include "server/agent/agent_definition.h"
@@ -12,7 +12,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 enum { FUZZ_BYTES_MAX = 16 * 1024, FUZZ_TURNS = 4 };
 
-/* Inputs that are kept count on the order. */
+/* Do not reorder these paths: the saved corpus refers to them by position. */
 static const char *const paths[] = {
     "/v1/session/create",
     "/v1/txn",
@@ -121,7 +121,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         return 0;
     }
     if (fixture.server.http == NULL) {
-        http_fixture_open(&fixture, -1); /* No listener. */
+        http_fixture_open(&fixture, -1); /* Do not open a listener. */
         fixture.server.v1.agent = &agent;
     }
     const struct slice body = {(const char *)data + 1, size - 1};
@@ -139,6 +139,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     http_conn_discard(conn);
     fuzz_turns();
     assert(fixture.server.http->conn_count == 0);
-    (void)http_fixture_close; /* The process ends with it open: it serves all inputs. */
+    (void)http_fixture_close; /* All inputs share the fixture, so it is never closed. */
     return 0;
 }

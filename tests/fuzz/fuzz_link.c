@@ -1,5 +1,5 @@
-/* What arrives on the server port: the protocol byte, the hello, frames. The bytes are fed to an
- * incoming link without a socket; whatever they are, the link goes up by a valid hello, or ends. */
+/* Fuzzes the server port's protocol: the protocol byte, the hello and the frames. The input is fed
+ * to an incoming link without a socket. The link may come up only after a valid hello. */
 
 #include <stdlib.h>
 
@@ -54,7 +54,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     listener.links = link;
     listener.link_count = 1;
     link->state = LINK_GREETING;
-    if (size > 0 && data[0] == LINK_PROTOCOL_BYTE) { /* The port takes it. */
+    if (size > 0 && data[0] == LINK_PROTOCOL_BYTE) { /* The port consumes this byte. */
         data++;
         size--;
     }
@@ -62,7 +62,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     memcpy(room, data, size);
     link->in.size = size;
     link_parse(link);
-    link_free(link); /* No effect if the bytes have ended it. */
+    link_free(link); /* This does nothing if the input already closed the link. */
     (void)uv_run(&loop, UV_RUN_DEFAULT);
     (void)uv_loop_close(&loop);
     return 0;

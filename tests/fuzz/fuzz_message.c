@@ -1,5 +1,5 @@
-/* Raft messages and RPCs between servers: any bytes decode or are refused; what decodes is encoded
- * again to the same bytes, so that no field is lost on the way. */
+/* Fuzzes the decoders for Raft messages and RPCs between servers. A decoded Raft message must
+ * encode to the same size again, which shows that no field was lost. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -42,7 +42,7 @@ static void check_rpc(struct slice payload)
         for (uint32_t i = 0; i < count; i++) {
             (void)reader_string(&reader);
         }
-        assert(reader_done(&reader)); /* Checked to be whole before. */
+        assert(reader_done(&reader)); /* message_get_propose validated the list. */
     }
     if (message_get_answer(payload, &answer)) {
         assert(answer.error.size <= payload.size);

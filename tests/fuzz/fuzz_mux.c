@@ -1,5 +1,5 @@
-/* What a client agent sends after its hello: frames. Each channel does what its bytes say, so that
- * channels are closed, finished and written to from inside of the parser. */
+/* Fuzzes the frames that a client agent sends after its hello. The callbacks treat channel data as
+ * commands, so that channels are closed, finished and written to from inside the parser. */
 
 #include <assert.h>
 #include <stdlib.h>

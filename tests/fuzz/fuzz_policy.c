@@ -1,4 +1,5 @@
-/* Any text as a policy, and any bytes as rights: what is taken can be judged by. */
+/* Fuzzes the ACL policy compiler and the decoder for compiled permissions. Accepted permissions
+ * must be consistent; for example, write access implies read access. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -8,7 +9,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* False: the bytes are no rights. */
+/* Checks the permissions for `name`. Returns false if `bytes` do not decode. */
 static bool fuzz_judge(struct slice bytes, struct slice name)
 {
     struct rights *rights = rights_new(bytes);

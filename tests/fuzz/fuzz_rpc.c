@@ -1,6 +1,6 @@
-/* Any bytes from one of Consul's agents, in two pieces: they become one request at most, whose head
- * has no line of theirs, and all memory is given back. And any bytes as a record: its JSON can be
- * packed again. */
+/* Fuzzes the RPC protocols of Consul's agents, with the input in two chunks. The input must not be
+ * able to inject lines into the resulting HTTP request, and all memory must be released. The input
+ * is also treated as a record, whose JSON form must convert back. */
 
 #include <assert.h>
 #include <stdlib.h>

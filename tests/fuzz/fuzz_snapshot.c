@@ -1,8 +1,6 @@
-/* A snapshot of arbitrary bytes: whatever a disk or another server makes of one, it is refused with
- * a reason, or loads; and what loads is written again, and that snapshot has the same records.
- *
- * Checksums are put right first (unless the first byte says not to), or nothing but their
- * comparison would ever be reached. */
+/* Fuzzes the snapshot file reader. A snapshot must either be rejected with an error message or
+ * load, and a loaded state must survive being written and loaded again. Unless the first byte is
+ * odd, the checksums are repaired first, so that inputs get past the checksum comparison. */
 
 #include <assert.h>
 #include <dirent.h>
@@ -36,7 +34,7 @@ static void fuzz_remove(void)
 
     for (struct dirent *entry; dir != NULL && (entry = readdir(dir)) != NULL;) {
         (void)snprintf(path, sizeof(path), "%s/%s", fuzz.path, entry->d_name);
-        (void)unlink(path); /* Fails for the folder itself and its parent. */
+        (void)unlink(path); /* This fails harmlessly for "." and "..". */
     }
     if (dir != NULL) {
         (void)closedir(dir);
@@ -48,7 +46,7 @@ static int fuzz_sync(void *host, int fd)
 {
     (void)host;
     (void)fd;
-    return 0; /* Nothing is waited for. */
+    return 0; /* Skip the sync for speed. */
 }
 
 static void fuzz_open(void)
@@ -95,7 +93,8 @@ static uint64_t fuzz_checksum(void)
     return checksum;
 }
 
-/* Loads what was just written under its real name; writes it again and loads that. */
+/* Renames the input file to match its metadata and loads it. Then writes the state as a new
+ * snapshot and loads that. */
 static void fuzz_use(const struct snapshot_meta *meta)
 {
     char from[SNAPSHOT_NAME_BYTES_MAX];

@@ -1,5 +1,6 @@
-/* A handshake and a record between two sides, by key or by certificate, with the input written over
- * what travels: nothing but what was sent is ever read, and never from one with another key. */
+/* Fuzzes a TLS handshake and one record, authenticated by a shared key or by certificates. The
+ * input overwrites part of the traffic. The receiver must never read data that was not sent, and
+ * must never accept a peer with a different key. */
 
 #include <assert.h>
 #include <setjmp.h>
@@ -13,7 +14,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* The input's bytes take the place of those from `at` on, counted over both directions. */
+/* `bytes` overwrite the traffic from offset `at`, counting both directions together. */
 struct damage {
     size_t at, passed;
     struct slice bytes;
@@ -40,7 +41,7 @@ static void fuzz_carry(struct tls *from, struct tls *to, struct damage *damage)
     buffer_deinit(&wire);
 }
 
-/* Whether the accepting side has come to believe that the other one has the key. */
+/* Returns true if the accepting side concludes that its peer has the key. */
 static bool fuzz_talk(struct tls *sides[2], const struct tls_keys *keys, bool keyed,
                       struct damage *damage)
 {

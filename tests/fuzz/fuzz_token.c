@@ -1,5 +1,6 @@
-/* Any bytes as a token, in each of its three places: they write nothing. Then the same bytes as the
- * body of a token, a policy and a role, from one who may. */
+/* Fuzzes ACL tokens in the query string and in both token headers; they must never authorize a
+ * write. The same bytes are then sent by an authorized client as the body of a token, policy or
+ * role. */
 
 #include "tests/unit/support/http_fixture.h"
 
@@ -10,7 +11,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 static struct http_fixture fixture;
 static char secret[UUID_TEXT_BYTES + 1];
 
-/* Sends the request, and frees it. */
+/* Sends the request and frees it. */
 static void fuzz_send(struct buffer *request)
 {
     struct http_conn *conn = http_conn_new(fixture.server.http);
@@ -51,7 +52,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         http_fixture_open(&fixture, -1);
         http_fixture_deny(&fixture, secret);
     }
-    /* A fuzzer learns from comparisons, and makes tokens of its own: all such have dashes. */
+    /* Skip inputs with a dash. The fuzzer can learn a valid secret from comparisons or create its
+     * own token, and every valid secret contains dashes. */
     for (size_t i = 0; i < 3 && memchr(data, '-', size) == NULL; i++) {
         buffer_printf(&request, "PUT /v1/kv/a%s", places[i][0]);
         buffer_append(&request, data, size);
@@ -64,6 +66,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
                   kinds[size % 3], secret, size);
     buffer_append(&request, data, size);
     fuzz_send(&request);
-    (void)http_fixture_close; /* The process ends with it open: it serves all inputs. */
+    (void)http_fixture_close; /* All inputs share the fixture, so it is never closed. */
     return 0;
 }

@@ -1,5 +1,6 @@
-/* What a client agent may send to a server: its hello, then frames, on channels that are read, held
- * up, answered and closed. The connection has no socket; its bytes come in pieces. */
+/* Fuzzes a client agent's multiplexed connection to a server: the hello, followed by frames on
+ * channels that the callbacks read, pause, write to and close. The input is fed in chunks to a
+ * connection without a socket. */
 
 #include <stdlib.h>
 
@@ -48,7 +49,7 @@ static void on_read(struct stream *stream, ssize_t count)
         break;
     default:
         buffer_append(&answer, channel->room, (size_t)count);
-        (void)stream_send(stream, &answer); /* It may have been given up. */
+        (void)stream_send(stream, &answer); /* The stream may already be closed. */
         break;
     }
 }
@@ -144,7 +145,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     (void)uv_run(&loop, UV_RUN_DEFAULT);
     const int rc = uv_loop_close(&loop);
 
-    assert(rc == 0); /* All has called back. */
+    assert(rc == 0); /* All close callbacks have run. */
     (void)rc;
     return 0;
 }

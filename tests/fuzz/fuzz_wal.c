@@ -1,8 +1,7 @@
-/* Recovery of a folder with one segment of arbitrary bytes: it must never crash, and what it
- * accepts must be readable, take more, and be the same after another restart.
- *
- * Checksums are put right first (unless the first byte says not to), or nothing but the search for
- * damage would ever be reached. */
+/* Fuzzes log recovery with one arbitrary segment. Recovery must not crash. A log that it accepts
+ * must be readable, accept a new entry, and still have that entry after a restart. Unless the first
+ * byte is odd, the checksums are repaired first, so that inputs get past the checksum
+ * comparison. */
 
 #include <assert.h>
 #include <fcntl.h>
@@ -31,7 +30,7 @@ static void fuzz_remove(void)
     (void)rmdir(fuzz_dir);
 }
 
-/* Nothing is waited for, and no header makes a file large. */
+/* Syncs and allocations are skipped, for speed and so that no header can create a huge file. */
 static int fuzz_sync(void *host, int fd)
 {
     (void)host;
@@ -53,7 +52,7 @@ static void fuzz_on_durable(void *host, uint64_t sequence)
     (void)sequence;
 }
 
-/* Makes the header's and the records' checksums right, as far as sizes make sense. */
+/* Repairs the checksums of the header and of the records, up to the first invalid size. */
 static void fuzz_repair(const struct crc32c *crc32c, uint8_t *bytes, size_t size)
 {
     uint8_t header[WAL_HEADER_BYTES];
@@ -98,7 +97,8 @@ static struct wal *fuzz_open(struct raft_state *state)
     return wal;
 }
 
-/* Opens, reads, appends one entry and closes; returns the last index, or 0 when refused. */
+/* Opens the log, reads it, appends one entry and closes it. Returns the last index, or 0 if
+ * recovery rejected the log. */
 static raft_index fuzz_use(raft_index expected_last)
 {
     struct raft_state state;

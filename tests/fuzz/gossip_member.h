@@ -1,7 +1,7 @@
 #ifndef TESTS_FUZZ_GOSSIP_MEMBER_H
 #define TESTS_FUZZ_GOSSIP_MEMBER_H
 
-/* A member of a pool for the fuzz targets: nobody gets what it sends. */
+/* A gossip member for the fuzz targets. Its outgoing messages are checked and discarded. */
 
 #include <assert.h>
 
@@ -30,7 +30,7 @@ static void fuzz_tell(void *context, const struct gossip_event *event)
     assert(event->type != 0);
 }
 
-/* Returns owned. `key` NULL: gossip is plain. */
+/* Creates a member, which the caller frees with gossip_free. A NULL `key` disables encryption. */
 static struct gossip *fuzz_member(const char *name, const char *key)
 {
     const struct gossip_tag tags[] = {{SLICE_LITERAL("dc"), SLICE_LITERAL("dc1")},
@@ -55,7 +55,7 @@ static struct gossip *fuzz_member(const char *name, const char *key)
     return member;
 }
 
-/* Lets the member do what is due next, `count` times. Returns what time it is then. */
+/* Advances to the member's next deadline `count` times. Returns the resulting time. */
 static uint64_t fuzz_tick(struct gossip *member, uint64_t now_us, int count)
 {
     for (int i = 0; i < count; i++) {

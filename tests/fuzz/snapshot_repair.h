@@ -1,7 +1,7 @@
 #ifndef TESTS_FUZZ_SNAPSHOT_REPAIR_H
 #define TESTS_FUZZ_SNAPSHOT_REPAIR_H
 
-/* Puts a snapshot's checksums right: nothing but their comparison would ever be reached. */
+/* Repairs the checksums of a fuzzed snapshot, so that inputs get past the checksum comparison. */
 
 #include <assert.h>
 #include <stdint.h>
@@ -21,7 +21,8 @@ static inline uint32_t fuzz_get_u32(const uint8_t *at)
     return (uint32_t)at[0] | (uint32_t)at[1] << 8 | (uint32_t)at[2] << 16 | (uint32_t)at[3] << 24;
 }
 
-/* Makes the checksums, and the sizes that the end tells, right as far as sizes make sense. */
+/* Repairs the magic, the checksums and the trailer in place. Blocks are repaired up to the first
+ * invalid size. */
 static inline void fuzz_repair(const struct crc32c *crc32c, uint8_t *bytes, size_t size)
 {
     if (size < SNAPSHOT_HEAD_BYTES + SNAPSHOT_HEAD_END_BYTES + SNAPSHOT_TRAILER_BYTES) {

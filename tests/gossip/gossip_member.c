@@ -1,8 +1,9 @@
-/* A member of a real pool, for trying the protocol beside real agents:
+/* A standalone gossip member for testing the protocol against real Consul agents.
  *
- *   gossip_member NAME IP PORT [JOIN [KEY]]     KEY: base64, as in `encrypt`
+ *     gossip_member NAME IP PORT [JOIN [KEY]]
  *
- * Says what it hears of; at SIGTERM it leaves in order. */
+ * KEY is base64, as in the `encrypt` setting. The program prints every gossip event and leaves
+ * gracefully on SIGTERM. */
 
 #include <openssl/evp.h>
 #include <signal.h>

@@ -1,16 +1,20 @@
-/* A pool of members in one process, in virtual time, from a seed: the real core, a network that
- * loses, delays and parts, machines that die, stand still, move and come back.
+/* Simulates a gossip pool in one process, deterministically and in virtual time. It runs the real
+ * gossip core on a network with loss, delay and partitions, while machines die, pause, change their
+ * address and return.
  *
- *   gossip_sim stories FIRST COUNT       random faults; then all is well again, and soon all must
- *                                        agree on who is there. A failing one is told by its seed
- *   gossip_sim story SEED                the same with all that happens
- *   gossip_sim pool MEMBERS LOSS BAD     members of a network that loses so many percent of the
- *                                        datagrams die one after the other, and come back; of what
- *                                        one of them sends, BAD percent are lost: a row of the
- * table in docs/internals/gossip.md gossip_sim table                     the whole table gossip_sim
- * cut MEMBERS CUT SECONDS SEED  so many members are cut off from the others for a time: how long
- * until all is as before
- */
+ * gossip_sim stories FIRST COUNT
+ *     Runs COUNT seeds with random faults. After the faults stop, all members must soon agree on
+ *     the membership. Prints the seed of each failure.
+ * gossip_sim story SEED
+ *     Runs one such seed with a trace.
+ * gossip_sim pool MEMBERS LOSS BAD
+ *     Kills and restarts members one at a time and prints a row of the table in
+ *     docs/internals/gossip.md. The network loses LOSS percent of all datagrams, and one member
+ *     loses BAD percent of those that it sends.
+ * gossip_sim table
+ *     Prints the whole table.
+ * gossip_sim cut MEMBERS CUT SECONDS SEED
+ *     Isolates CUT members for SECONDS and measures how long the pool takes to recover. */
 
 #include <assert.h>
 #include <math.h>
@@ -29,39 +33,41 @@ enum {
     BUFFERED_MAX = 256,
     CONNECT_TRIES = 3,
     SEEDS = 3,
-    SERVERS = 5, /* whose majority says who is dead; the first leads */
+    /* A majority of the servers decides that a member has failed. The first server is the
+     * leader. */
+    SERVERS = 5,
     RETRY_JOIN_S = 5,
     SETTLE_S = 60,
     STEADY_S = 30,
-    HELD_S = 10, /* a living member that is reached may be held for failed */
+    HELD_S = 10, /* how long a reachable member may be considered failed */
     WELL_S = 15,
     QUIET_S = 60,
     PACKETS_QUIET = 3,
     DEATHS = 20,
-    MANY = 300, /* of more members fewer die: it takes long */
+    MANY = 300, /* larger pools use DEATHS_OF_MANY, to save time */
     DEATHS_OF_MANY = 5,
-    MEMBER_HOURS = 100, /* at least, in which alarms are counted */
+    MEMBER_HOURS = 100, /* minimum member-hours over which false alarms are counted */
     CUT_AFTER_S = 20,
     CUT_AGREE_S = 10,
 };
 
 struct node {
     struct sim *sim;
-    struct gossip *core; /* NULL: its process does not run */
+    struct gossip *core; /* NULL while the process is not running */
     char name[16];
-    uint32_t address; /* its number; another one after a move */
-    uint32_t part;    /* members of different parts do not reach each other */
+    uint32_t address; /* address number; changes when the machine moves */
+    uint32_t part;    /* network partition; only members in the same one can communicate */
     uint64_t stopped_until_us;
     uint64_t tick_us;   /* when its next tick is due */
-    uint64_t well_us;   /* when its process began */
-    double deaf;        /* share of the datagrams that its bad cable loses on the way in, */
-    double mute;        /* and out */
-    uint64_t steady_us; /* since when nothing has happened to it */
-    uint32_t buffered;  /* datagrams that wait while it stands still */
-    bool left;          /* or is about to */
+    uint64_t well_us;   /* when its process started */
+    double deaf;        /* fraction of incoming datagrams lost */
+    double mute;        /* fraction of outgoing datagrams lost */
+    uint64_t steady_us; /* time of the last fault on this member */
+    uint32_t buffered;  /* datagrams queued while it is paused */
+    bool left;          /* it has left or is leaving */
     bool gone;
-    uint64_t failed_us;  /* since when the leader holds it for failed; 0: it does not */
-    uint64_t verdict_us; /* since when most servers do, and have had no answer themselves */
+    uint64_t failed_us;  /* when the leader marked it failed, or 0 */
+    uint64_t verdict_us; /* when a majority of the servers confirmed the failure by probing, or 0 */
 };
 
 enum event_type { EVENT_TICK, EVENT_JOIN, EVENT_PACKET, EVENT_REQUEST, EVENT_ANSWER };
@@ -70,9 +76,9 @@ struct event {
     uint64_t at_us;
     uint64_t order;
     enum event_type type;
-    uint32_t to; /* an address */
+    uint32_t to; /* address number */
     uint32_t from;
-    struct slice bytes; /* owned */
+    struct slice bytes; /* owned by the event */
 };
 
 struct sim {
@@ -85,16 +91,16 @@ struct sim {
     uint64_t order;
     struct node *nodes;
     uint32_t node_count;
-    uint32_t *routes; /* address to node */
+    uint32_t *routes; /* maps an address number to a node */
     uint32_t route_count;
     double loss;
-    uint64_t delay_us;       /* up to this long */
-    uint64_t alarms;         /* living members that the leader held for failed, */
-    uint64_t wrong_verdicts; /* and most servers, by their own observation */
+    uint64_t delay_us;       /* maximum network delay */
+    uint64_t alarms;         /* healthy members that the leader marked failed */
+    uint64_t wrong_verdicts; /* healthy members that a majority of the servers confirmed failed */
     bool verbose;
 };
 
-/* --- chance --- */
+/* --- random numbers --- */
 
 static uint64_t sim_random(struct sim *sim, uint64_t below)
 {
@@ -123,7 +129,7 @@ static void sim_say(const struct sim *sim, const char *format, ...)
     printf("\n");
 }
 
-/* --- what happens when: a heap --- */
+/* --- the event queue, a binary heap --- */
 
 static bool event_before(const struct event *a, const struct event *b)
 {
@@ -182,7 +188,7 @@ static uint32_t number_of(const struct gossip_address *address)
     return (uint32_t)(address->ip[1] << 16 | address->ip[2] << 8 | address->ip[3]);
 }
 
-/* NULL: nobody is there, or not for `from`. */
+/* Returns the running node at address `to`, or NULL if there is none or `from` cannot reach it. */
 static struct node *sim_reach(const struct sim *sim, uint32_t from, uint32_t to)
 {
     struct node *target = to < sim->route_count ? &sim->nodes[sim->routes[to]] : NULL;
@@ -223,7 +229,8 @@ static double cable_passes(const struct node *node)
     return (1 - node->deaf) * (1 - node->mute);
 }
 
-/* TCP repeats what is lost: that takes a second, then two. It needs both directions of a cable. */
+/* Models TCP, which retransmits after one second and then after two more. An attempt needs both
+ * directions of both members' links to work. */
 static void sim_connect(struct sim *sim, enum event_type type, uint32_t from, uint32_t to,
                         struct slice bytes)
 {
@@ -255,14 +262,15 @@ static struct node *sim_find(const struct sim *sim, struct slice name)
     return &sim->nodes[strtoul(text + 1, NULL, 10)];
 }
 
-/* Runs for long enough that nobody has a reason to miss it. */
+/* Returns true if the member has a good link and has run for long enough that no server should
+ * consider it failed. */
 static bool node_is_well(const struct node *node)
 {
     return node->core != NULL && node->deaf + node->mute == 0 &&
            node->well_us + WELL_S * SECOND_US < node->sim->now_us;
 }
 
-/* Notes when a state began; returns whether it did now. */
+/* Tracks since when the condition `is` has held. Returns true if it has just become true. */
 static bool note_since(uint64_t *since_us, bool is, uint64_t now_us)
 {
     const bool begins = is && *since_us == 0;
@@ -271,7 +279,7 @@ static bool note_since(uint64_t *since_us, bool is, uint64_t now_us)
     return begins;
 }
 
-/* Some server sees the subject in another light. */
+/* Updates the failure times and false alarm counts after a server's view of `subject` changed. */
 static void sim_judge(struct sim *sim, struct node *subject)
 {
     const bool is_well = node_is_well(subject);
@@ -317,7 +325,7 @@ static void on_tell(void *context, const struct gossip_event *event)
 
 /* --- the machines --- */
 
-/* After each call of its core. */
+/* Schedules the node's next tick. Call it after every call into its core. */
 static void node_schedule(struct node *node)
 {
     const uint64_t deadline_us = gossip_deadline_us(node->core);
@@ -339,8 +347,8 @@ static uint32_t sim_new_address(struct sim *sim, uint32_t position)
     return sim->route_count++;
 }
 
-/* retry_join as a host should do it: an address that no living member has is asked again and again,
- * so that no two parts of a pool stay without knowledge of each other. */
+/* Models retry_join. The node keeps contacting every seed that it does not know to be alive, so
+ * that two parts of a pool cannot stay unaware of each other. */
 static void node_join(struct node *node)
 {
     struct sim *sim = node->sim;
@@ -407,7 +415,7 @@ static void node_kill(struct node *node)
     node->core = NULL;
 }
 
-/* What happens to a running process. */
+/* Delivers an event to a running node. */
 static void node_step(struct node *node, const struct event *event)
 {
     struct sim *sim = node->sim;
@@ -449,7 +457,7 @@ static void sim_step(struct sim *sim, struct event event)
     struct node *node = sim_reach(sim, event.from, event.to);
 
     if (node != NULL && node->stopped_until_us > sim->now_us) {
-        /* It stands still: its socket's buffer holds some datagrams for later. */
+        /* The process is paused, and its socket buffer holds a limited number of datagrams. */
         if (event.type != EVENT_PACKET || ++node->buffered <= BUFFERED_MAX) {
             event.at_us = node->stopped_until_us;
             node->tick_us = event.type == EVENT_TICK ? event.at_us : node->tick_us;
@@ -502,7 +510,7 @@ static void sim_deinit(struct sim *sim)
     free(sim->routes);
 }
 
-/* Starts all, each joining one that is there already. */
+/* Starts the nodes one after another. Each joins through the seeds that are already running. */
 static void sim_start_all(struct sim *sim, uint64_t between_us)
 {
     for (uint32_t i = 0; i < sim->node_count; i++) {
@@ -511,7 +519,8 @@ static void sim_start_all(struct sim *sim, uint64_t between_us)
     }
 }
 
-/* Starts all as they are after hours together: everybody knows everybody, and there is no news. */
+/* Starts all nodes in a steady state, in which each knows all others and has nothing to
+ * broadcast. */
 static void sim_start_known(struct sim *sim)
 {
     const struct gossip_address nobody = {0};
@@ -538,7 +547,7 @@ static void sim_start_known(struct sim *sim)
     buffer_deinit(&answer);
 }
 
-/* --- what must hold --- */
+/* --- invariants --- */
 
 static const char *const status_names[] = {
     [GOSSIP_ALIVE] = "alive",
@@ -553,12 +562,12 @@ static bool is_right(const struct node *subject, const struct gossip_member *see
         return seen != NULL && seen->status == GOSSIP_ALIVE &&
                number_of(&seen->address) == subject->address;
     }
-    /* Who left while it was cut off looks like who failed. */
+    /* A member that left during a partition is indistinguishable from one that failed. */
     return seen == NULL || seen->status == GOSSIP_FAILED ||
            (subject->left && seen->status == GOSSIP_LEFT);
 }
 
-/* How many members have a wrong view of this one; `say`: and which. */
+/* Returns how many members have a wrong view of `subject`. If `say` is set, traces each of them. */
 static size_t node_count_wrong(const struct node *subject, bool say)
 {
     const struct sim *sim = subject->sim;
@@ -583,8 +592,8 @@ static size_t node_count_wrong(const struct node *subject, bool say)
     return wrong;
 }
 
-/* Seconds until all agree with what is so, of one member or (NULL) of all; SETTLE_S if they do not
- * by then. */
+/* Runs until all members have a correct view of `subject`, or of every member if it is NULL.
+ * Returns the seconds taken, or at least SETTLE_S on a timeout. */
 static double sim_settle(struct sim *sim, const struct node *subject)
 {
     const uint64_t begin_us = sim->now_us;
@@ -603,7 +612,7 @@ static double sim_settle(struct sim *sim, const struct node *subject)
     return (double)(sim->now_us - begin_us) / SECOND_US;
 }
 
-/* --- stories --- */
+/* --- random fault scenarios ("stories") --- */
 
 static struct node *sim_any(struct sim *sim)
 {
@@ -644,7 +653,7 @@ static void story_fault(struct sim *sim)
     }
 }
 
-/* Whether this member is, and has been for some time, as it should be. */
+/* Returns true if the member has been running without faults for STEADY_S seconds. */
 static bool node_is_steady(const struct node *node)
 {
     const uint64_t since_us =
@@ -654,7 +663,8 @@ static bool node_is_steady(const struct node *node)
            since_us + STEADY_S * SECOND_US < node->sim->now_us;
 }
 
-/* Whether a member in this part of the network that has moved finds the others. */
+/* Returns true if the partition has a steady seed, through which a member with a new address can
+ * find the others. */
 static bool part_has_seed(const struct sim *sim, uint32_t part)
 {
     bool has = false;
@@ -665,8 +675,8 @@ static bool part_has_seed(const struct sim *sim, uint32_t part)
     return has;
 }
 
-/* Lets time pass. False: of two members that reached each other all the time, one has held the
- * other for failed for too long. `held_s`: for each pair, since how many seconds it has. */
+/* Runs for `seconds`. Returns false if a member considers a reachable member failed for more than
+ * HELD_S seconds. `held_s` tracks that duration for each pair of members. */
 static bool story_elapse(struct sim *sim, uint64_t seconds, uint8_t *held_s)
 {
     for (uint64_t second = 0; second < seconds; second++) {
@@ -691,7 +701,7 @@ static bool story_elapse(struct sim *sim, uint64_t seconds, uint8_t *held_s)
     return true;
 }
 
-/* The network is whole, all machines run. */
+/* Repairs the network, restarts the killed members and waits for all pauses to end. */
 static void story_heal(struct sim *sim)
 {
     uint64_t moving_us = sim->now_us;
@@ -755,9 +765,9 @@ static int stories_run(uint64_t first, uint64_t count)
     return failed == 0 ? 0 : 1;
 }
 
-/* --- a pool, measured --- */
+/* --- measuring failure detection --- */
 
-/* Bytes and datagrams that an average member has sent. */
+/* Computes the average number of datagrams and bytes that a member has sent. */
 static void sim_traffic(const struct sim *sim, double *packets, double *bytes)
 {
     *packets = *bytes = 0;
@@ -776,8 +786,8 @@ static int compare_doubles(const void *a, const void *b)
     return difference < 0 ? -1 : difference > 0;
 }
 
-/* Kills a member and starts it again. Stores how long it took until the leader held it for failed,
- * and until most servers did. */
+/* Kills a member and restarts it. Stores how long the leader took to mark it failed, and how long a
+ * majority of the servers took. */
 static void measure_death(struct sim *sim, double *failed_s, double *verdict_s)
 {
     const uint32_t first = sim->node_count > SERVERS ? SERVERS : SEEDS;
@@ -797,8 +807,8 @@ static void measure_death(struct sim *sim, double *failed_s, double *verdict_s)
     sim_run(sim, (WELL_S + 5) * SECOND_US);
 }
 
-/* Prints a row of the table in docs/internals/gossip.md. `bad_percent`: what the cable of one
- * member loses of all that it sends. */
+/* Prints a row of the table in docs/internals/gossip.md. One member loses `bad_percent` of its
+ * outgoing datagrams. */
 static bool measure(uint32_t members, double loss_percent, double bad_percent)
 {
     struct sim sim;
@@ -836,7 +846,8 @@ static bool measure(uint32_t members, double loss_percent, double bad_percent)
         (double)sim.alarms / hours, (double)sim.wrong_verdicts / hours, packet_rate,
         (bytes[1] - bytes[0]) / QUIET_S);
     (void)fflush(stdout);
-    /* What a member sends does not depend on how many there are; each death is found. */
+    /* Every death must be detected. Without packet loss, there must also be no false alarms, and
+     * each member's traffic must stay below a limit that is independent of the pool size. */
     const bool good =
         verdict_s[deaths - 1] < SETTLE_S &&
         (loss_percent + bad_percent > 0 || (packet_rate < PACKETS_QUIET && sim.alarms == 0));
@@ -856,9 +867,9 @@ static bool measure_all(void)
     return good;
 }
 
-/* --- a pool, cut in two --- */
+/* --- recovery from a partition --- */
 
-/* `cut` members are cut off from the others for some time. */
+/* Isolates `cut` members for `seconds` and measures the recovery. Returns the exit status. */
 static int cut_run(uint32_t members, uint32_t cut, uint32_t seconds, uint64_t seed)
 {
     struct sim sim;

@@ -1,30 +1,31 @@
 #ifndef TESTS_SIM_SIM_H
 #define TESTS_SIM_SIM_H
 
-/* The simulator: a cluster in one process, on a simulated network, simulated disks and virtual
- * time, driven by one seeded generator. Everything that happens follows from the seed. One run: a
- * phase of faults in which only safety is demanded, then the faults stop and the cluster must make
- * progress within a bound.
+/* The simulator runs a whole cluster in one process, with a simulated network, simulated disks and
+ * virtual time. Every run is determined by its seed.
  *
- * Two modes. The core's: real Raft cores on a model of a disk; entries are numbers. The full one:
- * the model stays, as what must hold, and each server has a real log on simulated files, a real
- * store that the real state machine applies the log to, sessions with their timers, and clients
- * whose histories are judged at the end (sim_full.h).
+ * A run begins with a fault phase, in which only safety is checked. Then the faults stop, and the
+ * cluster must make progress within a time limit.
  *
- * sim_main.c       arguments, summary
- * sim_shrink.c     the least faults with which a run still fails
- * sim_run.c        the run: what is dispatched to whom, progress at the end
- * sim_queue.c      chance, the queue of events, the trace
- * sim_parameters.c what a run is like
- * sim_fault.c      what goes wrong
- * sim_duel.c       what goes wrong in more than one move
- * sim_change.c     changes of the configuration, snapshots
- * sim_node.c       a server: host of a core, with the model of its disk
- * sim_clock.c      its clock
- * sim_network.c    messages on their way
- * sim_check.c      what must hold after every step
- * sim_linear.c     whether a history is linearizable
- * sim_fleet.c      a mode of its own: members, who come and go, and the catalog */
+ * In core mode, real Raft cores run on a model of a disk, and entries are just numbers. In full
+ * mode (sim_full.h), each server also has a real log on simulated files, a real store and state
+ * machine, session timers and clients. The disk model then serves as the reference for the real
+ * log, and the clients' histories are checked at the end.
+ *
+ * - sim_main.c parses the arguments and prints the summary.
+ * - sim_shrink.c minimizes the faults of a failing run.
+ * - sim_run.c dispatches events and checks progress at the end.
+ * - sim_queue.c has the random numbers, the event queue and the trace.
+ * - sim_parameters.c draws the parameters of a run.
+ * - sim_fault.c injects single faults.
+ * - sim_duel.c injects faults that take several steps.
+ * - sim_change.c triggers configuration changes and snapshots.
+ * - sim_node.c drives one server's Raft core and models its disk.
+ * - sim_clock.c models a server's clock.
+ * - sim_network.c delivers messages.
+ * - sim_check.c checks the invariants after every step.
+ * - sim_linear.c checks a history for linearizability.
+ * - sim_fleet.c is a separate mode that tests the catalog as members come and go. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -34,13 +35,14 @@
 #include "raft/raft.h"
 
 enum {
+    /* Servers in one run, including removed ones. */
     SIM_NODES_MAX = 12,
-    SIM_CONFIGURATIONS_MAX = 1024, /* different ones of one run */
-    SIM_READS_MAX = 1 << 14,       /* reads of one run that are remembered */
-    SIM_STEPS_MAX = 1000000,       /* of one run: a hundred times the usual */
-    SIM_BATCH_MAX = 4,             /* entries of one proposal */
+    SIM_CONFIGURATIONS_MAX = 1024, /* configurations proposed in one run */
+    SIM_READS_MAX = 1 << 14,       /* reads in one run */
+    SIM_STEPS_MAX = 1000000,       /* Raft steps in one run; 100 times the usual number */
+    SIM_BATCH_MAX = 4,             /* entries in one proposal */
     SIM_BUSY_INTERVAL_MS = 60,
-    SIM_ENTRY_BYTES = 128, /* of a usual command */
+    SIM_ENTRY_BYTES = 128, /* typical size of a command */
 };
 
 enum sim_fault {
@@ -49,23 +51,23 @@ enum sim_fault {
     SIM_FAULT_ASYMMETRIC,
     SIM_FAULT_LINKS,
     SIM_FAULT_CRASH,
-    SIM_FAULT_POWER, /* all at once */
+    SIM_FAULT_POWER, /* all machines crash at once */
     SIM_FAULT_PAUSE,
     SIM_FAULT_SLOW_DISK,
-    SIM_FAULT_RESET,  /* connections, under servers that live on */
-    SIM_FAULT_DEPOSE, /* cuts a server off, and others may learn of it; its clients go on */
+    SIM_FAULT_RESET,  /* connections are reset while the servers keep running */
+    SIM_FAULT_DEPOSE, /* isolates a server whose clients keep using it */
     SIM_FAULT_TRANSFER,
-    SIM_FAULT_CLOCK, /* it jumps, or runs at another rate from now on */
-    /* With a real log and store: */
-    SIM_FAULT_MACHINE, /* not the process alone: what was not synced is gone, and the store */
+    SIM_FAULT_CLOCK, /* a clock jumps or changes its rate */
+    /* Full mode only. */
+    SIM_FAULT_MACHINE, /* the machine crashes and loses its store and unsynced data */
     SIM_FAULT_SYNC,    /* the next sync fails */
-    SIM_FAULT_FLIP,    /* crash, and a bit in the log is not what it was */
-    SIM_FAULT_SPACE,   /* there is none on the disk, for a while */
+    SIM_FAULT_FLIP,    /* a bit in the log flips, usually together with a crash */
+    SIM_FAULT_SPACE,   /* the disk is full for a while */
     SIM_FAULT_COUNT,
 };
 
-/* What a run can leave out, by number: first these classes, then single faults in the order in
- * which they come up. */
+/* Faults are numbered so that a run can omit them. These classes have the first numbers, and
+ * individual faults follow in the order in which they occur. */
 enum sim_fault_class {
     SIM_CLASS_DROP,
     SIM_CLASS_DUPLICATE,
@@ -74,7 +76,7 @@ enum sim_fault_class {
     SIM_CLASS_COUNT,
 };
 
-/* Each has its own chance, so that what is left out changes nothing in those that are not. */
+/* Each stream has its own random sequence, so that omitting a fault does not change the others. */
 enum sim_stream {
     SIM_STREAM_FAULT,
     SIM_STREAM_CHANGE,
@@ -86,17 +88,17 @@ enum sim_stream {
 struct sim_entry {
     raft_term term;
     enum raft_entry_type type;
-    uint64_t value; /* unique for a command; which one for a configuration */
+    uint64_t value; /* a command's unique number, or an index into sim.configurations */
 };
 
-/* Entries from index 1 on. */
+/* A complete log, starting at index 1. */
 struct sim_log {
     struct sim_entry *entries;
     size_t count;
     size_t capacity;
 };
 
-/* One write of a core that is not durable yet. */
+/* A write from the Raft core that is not durable yet. */
 struct sim_write {
     uint64_t sequence;
     uint64_t due_ms;
@@ -113,47 +115,47 @@ struct sim_write {
 struct sim_disk {
     raft_term term;
     raft_id vote;
-    struct sim_log log;        /* what a crash leaves */
-    raft_index first_index;    /* what is before was trimmed: kept here for the checks alone */
-    raft_index snapshot_index; /* of the newest durable snapshot; 0: none */
+    struct sim_log log;     /* the entries that survive a crash */
+    raft_index first_index; /* earlier entries were trimmed and remain in `log` only for checks */
+    raft_index snapshot_index; /* index of the newest durable snapshot, or 0 */
     struct sim_write *writes;
     size_t write_first;
-    size_t write_count; /* from write_first */
+    size_t write_count; /* pending writes, starting at write_first */
     size_t write_capacity;
     bool slow;
 };
 
-/* It shows `shown_ms` at `base_ms`, and goes on at its own rate. */
+/* A server's clock. It reads `shown_ms` at simulator time `base_ms` and runs at its own rate. */
 struct sim_clock {
     uint64_t base_ms;
     uint64_t shown_ms;
     int drift_permille;
-    int drift_max_permille; /* either way */
+    int drift_max_permille; /* maximum drift in either direction */
     uint64_t jump_max_ms;
-    uint64_t jumped_ms; /* when it did so last */
+    uint64_t jumped_ms; /* simulator time of the last jump */
 };
 
 struct sim_node {
     raft_id id;
-    struct raft *raft; /* NULL: down */
-    uint64_t life;     /* rises with every start, so that events for an earlier one are known */
+    struct raft *raft; /* NULL while the server is down */
+    uint64_t life;     /* increases on every start and crash, to detect stale events */
     bool started_once;
-    uint64_t paused_until_ms; /* stopped like by SIGSTOP */
-    struct sim_log log;       /* as its host sees it, durable or not */
+    uint64_t paused_until_ms; /* paused as if by SIGSTOP */
+    struct sim_log log;       /* includes the entries that are not durable yet */
     struct sim_disk disk;
     raft_index applied_index;
     raft_index commit_index;
-    bool fetching; /* a snapshot, from another server */
-    bool retired;  /* down until the faults stop, and for ever if it is removed before */
+    bool fetching; /* the server is fetching a snapshot */
+    bool retired;  /* down until the faults stop, or permanently if it is removed */
     enum raft_role role;
     raft_term term;
     raft_id vote;
     struct sim_clock clock;
     raft_id known_leader;
-    bool damaged;             /* its log was found damaged: down until the damage is undone */
-    uint64_t quorum_since_ms; /* by its own clock: leads since, by this configuration */
-    uint64_t deadline_ms;     /* by its own clock */
-    uint64_t wake_ms;         /* the same in the simulator's time */
+    bool damaged;             /* the server is down until its corrupt log is restored */
+    uint64_t quorum_since_ms; /* server's time of the last role, term or configuration change */
+    uint64_t deadline_ms;     /* the core's deadline on the server's clock */
+    uint64_t wake_ms;         /* the next wake-up in simulator time */
 };
 
 struct sim_message {
@@ -172,27 +174,27 @@ enum sim_event_type {
     SIM_START,
     SIM_CHANGE,
     SIM_COMPACT,
-    SIM_FETCHED, /* a snapshot up to `index` has arrived */
-    SIM_LOST,    /* the server learns that its connection to `peer` is gone */
-    /* Later moves of a fault, with their chance in `op`: */
-    SIM_DEPOSE,  /* `node` is cut off; `peer` has not heard it for some time */
-    SIM_REJOIN,  /* `node`, that was cut off, is heard again */
-    SIM_ELECTED, /* `node`, lately */
-    SIM_FALL,    /* the machine of `node` crashes, right after its process has */
-    /* The full mode's: */
-    SIM_CLIENT,       /* client `op` does something */
+    SIM_FETCHED, /* the snapshot at `index` has arrived */
+    SIM_LOST,    /* the server learns that its connection to `peer` is lost */
+    /* Later steps of a fault. `op` holds the state of their random generator. */
+    SIM_DEPOSE,  /* `node` is isolated; `peer` stopped hearing from it earlier */
+    SIM_REJOIN,  /* the isolated `node` is reconnected */
+    SIM_ELECTED, /* `node` was recently elected */
+    SIM_FALL,    /* the machine of `node` crashes shortly after its process did */
+    /* Full mode only. */
+    SIM_CLIENT,       /* client number `op` starts its next operation */
     SIM_REQUEST,      /* a client's request reaches its server */
-    SIM_TIMEOUT,      /* the client gives up */
-    SIM_REMOTE_WRITE, /* forwarded from `peer` */
+    SIM_TIMEOUT,      /* a client's request times out */
+    SIM_REMOTE_WRITE, /* a write forwarded by `peer` arrives */
     SIM_REMOTE_READ,
-    SIM_REMOTE_ANSWER, /* up to which index to wait; 0: ask again */
+    SIM_REMOTE_ANSWER, /* the leader responds with the index to wait for, or 0 for failure */
     SIM_APPLY,
-    SIM_SNAPSHOT, /* the one that was taken at `index` is on disk */
+    SIM_SNAPSHOT, /* the snapshot at `index` is written to disk */
 };
 
 struct sim_event {
     uint64_t at_ms;
-    uint64_t order; /* among events of the same time */
+    uint64_t order; /* orders events that have the same time */
     enum sim_event_type type;
     size_t node;
     uint64_t life;
@@ -204,13 +206,14 @@ struct sim_event {
     struct sim_message *message;
 };
 
-/* What an entry that anyone committed was, and in which term that happened first. */
+/* A committed entry, and the term in which a server first committed it. */
 struct sim_committed {
     struct sim_entry entry;
     raft_term committed_in;
 };
 
-/* One distinct (index, term) that was ever in a log; log matching says that it fixes the rest. */
+/* An (index, term) pair that has appeared in some log. By the log matching property, the pair
+ * determines the other fields. */
 struct sim_seen {
     raft_index index;
     raft_term term;
@@ -221,10 +224,10 @@ struct sim_seen {
 struct sim_read {
     bool open;
     uint64_t start_ms;
-    raft_index committed; /* when it came in */
+    raft_index committed; /* highest committed index when the read arrived */
     size_t node;
-    uint64_t op;   /* full mode: for which operation, */
-    raft_id asker; /* and of whose client */
+    uint64_t op;   /* full mode: the client operation that caused the read */
+    raft_id asker; /* full mode: the server that received the client's request */
 };
 
 struct sim_stats {
@@ -257,7 +260,7 @@ struct sim_stats {
     uint64_t clock_jumps;
     uint64_t clock_rates;
     uint64_t sim_ms;
-    /* The full mode's. */
+    /* Full mode only. */
     uint64_t applied;
     uint64_t machine_crashes;
     uint64_t torn_tails;
@@ -269,8 +272,8 @@ struct sim_stats {
     uint64_t full_leaders;
     uint64_t handed_over;
     uint64_t rebuilt;
-    uint64_t snapshots_cut;     /* by a crash, while they were written or received */
-    uint64_t snapshots_refused; /* received, and damaged by a crash in between */
+    uint64_t snapshots_cut;     /* interrupted by a crash */
+    uint64_t snapshots_refused; /* rejected because a crash corrupted a partial download */
     uint64_t operations;
     uint64_t unknown_outcomes;
     uint64_t locks;
@@ -278,14 +281,14 @@ struct sim_stats {
     uint64_t sessions;
     uint64_t expired;
     uint64_t linear_states;
-    uint64_t undecided; /* histories that took too long to judge */
+    uint64_t undecided; /* histories for which the linearizability search hit its limit */
 };
 
-/* Drawn from the seed. Probabilities are per 10,000. */
+/* The parameters of a run, drawn from its seed. Probabilities are in parts per 10,000. */
 struct sim_parameters {
     size_t voter_count;
-    size_t node_count;  /* at first voters, and perhaps a server without a vote; grows */
-    size_t first_count; /* servers of the first configuration */
+    size_t node_count;  /* the voters and at most one non-voter at first; grows later */
+    size_t first_count; /* servers in the first configuration */
     bool bootstrap_all;
     uint32_t election_ms;
     uint32_t heartbeat_ms;
@@ -298,7 +301,7 @@ struct sim_parameters {
     uint64_t latency_ms;
     unsigned drop;
     unsigned duplicate;
-    unsigned delay; /* of a message to take much longer */
+    unsigned delay; /* probability of a long message delay */
     uint64_t delay_ms;
     uint64_t disk_ms;
     uint64_t disk_slow_ms;
@@ -307,18 +310,18 @@ struct sim_parameters {
     uint64_t propose_interval_ms;
     uint64_t read_interval_ms;
     uint64_t fault_phase_ms;
-    unsigned split; /* of a new leader, to be asked for a change while the network splits */
-    uint64_t change_interval_ms;  /* 0: the configuration stays */
-    uint64_t compact_interval_ms; /* 0: logs stay whole */
+    unsigned split; /* probability of a configuration change and partition after an election */
+    uint64_t change_interval_ms;  /* 0 disables configuration changes */
+    uint64_t compact_interval_ms; /* 0 disables compaction */
     uint64_t fetch_ms;
-    /* The full mode's. */
+    /* Full mode only. */
     size_t client_count;
     uint64_t think_ms;
     uint64_t timeout_ms;
-    uint64_t ttl_ms;   /* shortest */
-    uint64_t apply_ms; /* applying lags behind by up to this */
+    uint64_t ttl_ms;   /* shortest session TTL */
+    uint64_t apply_ms; /* maximum delay before committed entries are applied */
     size_t segment_bytes;
-    size_t cache_bytes; /* of the log: little, so that followers and applying read from files */
+    size_t cache_bytes; /* kept small, so that replication and applying read from disk */
 };
 
 struct sim_configuration {
@@ -331,31 +334,34 @@ struct sim_options {
     uint64_t seed;
     bool verbose;
     bool full;
-    bool fleet;   /* sim_fleet.c's */
-    bool duel;    /* the run is one */
-    bool planted; /* fails when a server crashes, or in a duel is deposed, while the network
-                   * is cut: to test the rest by */
-    /* By number of the fault; NULL: nothing is left out. */
+    bool fleet; /* run sim_fleet.c */
+    bool duel;  /* always use the parameters of sim_parameters_duel */
+    /* Tests the simulator itself: the run fails if a server crashes (or, in a duel, is deposed)
+     * while the network is partitioned. */
+    bool planted;
+    /* The faults to omit, indexed by fault number. May be NULL. */
     const bool *left_out;
     size_t left_out_count;
 };
 
 enum { SIM_MODES_BYTES = 48 };
-/* The arguments, each behind a space, that make the simulator run such seeds; written to `out`. */
+/* Writes the command-line flags for these options to `out` (SIM_MODES_BYTES bytes), each preceded
+ * by a space. Returns `out`. */
 const char *sim_modes(const struct sim_options *options, char *out);
 
 struct sim_full;
 
 struct sim {
     struct sim_options options;
-    struct sim_full *full; /* NULL: the core's mode */
+    struct sim_full *full; /* NULL in core mode */
     uint64_t random;
-    size_t fault_count; /* classes included */
+    size_t fault_count; /* next fault number; the fault classes count too */
     uint64_t stream_counts[SIM_STREAM_COUNT];
     uint64_t now_ms;
     uint64_t next_order;
     struct sim_parameters parameters;
-    struct sim_configuration *configurations; /* entry->value tells which; 0 is the first one */
+    /* indexed by sim_entry.value; the initial configuration is at 0 */
+    struct sim_configuration *configurations;
     size_t configuration_count;
     struct sim_node nodes[SIM_NODES_MAX];
     bool blocked[SIM_NODES_MAX][SIM_NODES_MAX]; /* [from][to] */
@@ -366,15 +372,15 @@ struct sim {
 
     bool healed;
     uint64_t next_value;
-    uint64_t healed_value; /* values from here on were proposed after the faults stopped */
+    uint64_t healed_value; /* first value proposed after the faults stopped */
     bool read_after_heal;
 
-    struct sim_committed *committed; /* by index - 1 */
+    struct sim_committed *committed; /* indexed by log index - 1 */
     size_t committed_count;
     size_t committed_capacity;
-    raft_id *leaders; /* by term */
+    raft_id *leaders; /* indexed by term */
     size_t leaders_capacity;
-    struct sim_seen *seen; /* open hashing by (index, term) */
+    struct sim_seen *seen; /* open-addressing hash table keyed by (index, term) */
     size_t seen_count;
     size_t seen_capacity;
     struct sim_read reads[SIM_READS_MAX];
@@ -385,150 +391,196 @@ struct sim {
 
 /* --- sim_run.c --- */
 
-/* Runs one seed and adds to `stats`. Returns how many faults there were, by number. Does not return
- * when an invariant is broken. */
+/* Runs one seed and adds its counters to `stats`. Returns how many fault numbers were used. Exits
+ * the process if a check fails. */
 size_t sim_run(const struct sim_options *options, struct sim_stats *stats);
-/* Adds `more` to `total`, number by number. */
+/* Adds each counter of `more` to `total`. */
 void sim_stats_add(struct sim_stats *total, const struct sim_stats *more);
-/* Runs until then. */
+/* Processes all events up to simulator time `until_ms`. */
 void sim_advance(struct sim *sim, uint64_t until_ms);
-/* The leader of the latest term; SIM_NODES_MAX: there is none. */
+/* Returns the running leader with the highest term, or SIM_NODES_MAX if there is none. */
 size_t sim_leader_now(const struct sim *sim);
-/* Whether every server that is a member, but one, has applied a command whose value is `since` or
- * later; `but` SIM_NODES_MAX: every one. */
+/* Returns true if a read has succeeded since the faults stopped and every member except `but` has
+ * applied a command with a value of at least `since`. Pass SIM_NODES_MAX to exempt nobody. */
 bool sim_progressed(const struct sim *sim, uint64_t since, size_t but);
+/* Proposes new commands at `node`, unless it is down or paused. */
 void sim_propose_at(struct sim *sim, size_t node);
+/* Starts a read at `node`, unless it is down or paused. */
 void sim_read_at(struct sim *sim, size_t node);
 
 /* --- sim_shrink.c --- */
 
-/* Runs again and again, each time with fewer faults, as long as the run fails in the same way.
- * Prints what is left. Returns the program's status. */
+/* Repeats a failing run with fewer and fewer faults, as long as it fails in the same way, and
+ * prints the remaining faults. Returns the program's exit status. */
 int sim_shrink(const struct sim_options *options);
-/* What broke, and how many faults there were so far, for whoever runs this in a process of its own.
- */
+/* Reports the failed check to the shrinking parent process, if there is one. */
 void sim_shrink_failed(const char *what);
+/* Reports the number of faults so far to the shrinking parent process, if there is one. */
 void sim_shrink_note(size_t fault_count);
 
 /* --- sim_fleet.c --- */
 
-/* One run of the fleet. Ends the program when a check fails. */
+/* Runs one seed in fleet mode and adds its counters to `stats`. Exits if a check fails. */
 void sim_fleet(const struct sim_options *options, struct sim_stats *stats);
 
 /* --- sim_queue.c --- */
 
+/* Removes and returns the earliest event. The queue must not be empty. The caller owns the event's
+ * message. */
 struct sim_event sim_queue_pop(struct sim *sim);
-/* Any server, but more often one that leads: it has most to lose. */
+/* Returns a random server, with a bias towards leaders, where faults do the most damage. */
 size_t sim_victim(struct sim *sim);
+/* Returns the next value of the run's random generator. */
 uint64_t sim_random(struct sim *sim);
-/* Uniform in [low, high]. */
+/* Returns a uniformly distributed value in [low, high]. */
 uint64_t sim_between(struct sim *sim, uint64_t low, uint64_t high);
+/* Returns true with a probability of per_10000 / 10,000. */
 bool sim_chance(struct sim *sim, unsigned per_10000);
+/* Adds a copy of `event` to the queue, which takes ownership of its message. */
 void sim_schedule(struct sim *sim, const struct sim_event *event);
-/* Prints one line of the trace: time, server, word, text. */
+/* In verbose mode, prints a trace line with the time, the server, `word` and the text. */
 void sim_trace(const struct sim *sim, size_t node, const char *word, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
+/* Reallocates `array` to hold at least `needed` items and returns it. Exits if memory runs out. */
 void *sim_grow(void *array, size_t *capacity, size_t needed, size_t item_bytes);
 
 /* --- sim_parameters.c --- */
 
+/* Draws the run's parameters from its random generator. */
 void sim_parameters_draw(struct sim *sim);
-/* The first one. */
+/* Creates the cluster's initial configuration. */
 void sim_configuration_make(struct sim *sim);
-/* Remembers a configuration. Returns which one it is. */
+/* Stores a copy of a configuration and returns its position in sim->configurations. */
 uint64_t sim_configuration_add(struct sim *sim, const struct raft_configuration *configuration);
-/* Which one these bytes are. */
+/* Returns the position of an encoded configuration in sim->configurations. Fails the run if it is
+ * unknown. */
 uint64_t sim_configuration_find(const struct sim *sim, const void *bytes, size_t size);
 
 /* --- sim_fault.c --- */
 
-/* One fault of a stream comes up: gives it its number and its chance. False: it is left out. In any
- * case sim_fault_leave(), with what is in `*random`. */
+/* Begins the next fault of `stream`: assigns its number, saves the random state in `*random`, and
+ * switches to the fault's own random sequence. Returns false if the fault is omitted. The caller
+ * must call sim_fault_leave in either case. */
 bool sim_fault_enter(struct sim *sim, enum sim_stream stream, uint64_t *random);
+/* Restores the random state that sim_fault_enter saved. */
 void sim_fault_leave(struct sim *sim, uint64_t random);
+/* Returns true if this run omits the given class of faults. */
 bool sim_fault_class_left_out(const struct sim *sim, enum sim_fault_class which);
+/* Injects one random fault and schedules the next. */
 void sim_fault(struct sim *sim);
+/* Crashes the server's process, or its machine if `machine` is set, and schedules a restart. */
 void sim_crash_and_restart(struct sim *sim, size_t node, bool machine);
+/* Unblocks all network links. */
 void sim_network_heal(struct sim *sim);
+/* Notifies `node`, if it is running, that its connection to `peer` is lost. */
 void sim_lost(struct sim *sim, size_t node, raft_id peer);
 
+/* Asks `node` to transfer leadership to a random server. */
 void sim_transfer(struct sim *sim, size_t node);
 
 /* --- sim_duel.c --- */
 
-/* Makes a run of it in which one of three servers is deposed again and again, and so fast that a
- * new leader may be there between two heartbeats of the old one. */
+/* Sets the parameters for a duel: a cluster of three whose leader is deposed repeatedly, so quickly
+ * that a new leader can be elected between two heartbeats of the old one. */
 void sim_parameters_duel(struct sim *sim);
+/* Starts a multi-step fault that isolates `node` while clients keep reading from it. */
 void sim_depose(struct sim *sim, size_t node);
-/* A leader was elected. */
+/* Called when `node` wins an election. May schedule a configuration change with a partition. */
 void sim_elected(struct sim *sim, size_t node);
-/* SIM_DEPOSE, SIM_REJOIN, SIM_ELECTED and SIM_FALL. */
+/* Handles SIM_DEPOSE, SIM_REJOIN, SIM_ELECTED and SIM_FALL events. */
 void sim_duel_dispatch(struct sim *sim, const struct sim_event *event);
 
 /* --- sim_change.c --- */
 
+/* Attempts a random configuration change and schedules the next, until the faults stop. */
 void sim_change(struct sim *sim);
+/* Returns the number of voters in the configuration. */
 size_t sim_voters(const struct raft_configuration *configuration);
+/* Removes the server at position `at` from the configuration. */
 void sim_change_remove(struct raft_configuration *configuration, size_t at);
-/* Asks the leader `node` for it. */
+/* Proposes `configuration` at the leader `node`. */
 void sim_change_propose(struct sim *sim, size_t node,
                         const struct raft_configuration *configuration);
+/* Makes a random server take a snapshot, and schedules the next one. */
 void sim_compact(struct sim *sim);
 
 /* --- sim_clock.c --- */
 
+/* Gives the server's clock a random start value and a drift that the lease tolerates. */
 void sim_clock_init(struct sim *sim, size_t node);
+/* Returns the clock's reading at simulator time `at_ms`. */
 uint64_t sim_clock_shows(const struct sim_clock *clock, uint64_t at_ms);
-/* The first moment at which the clock shows `shown_ms` or more. */
+/* Returns the first simulator time at which the clock reads at least `shown_ms`. */
 uint64_t sim_clock_moment(const struct sim_clock *clock, uint64_t shown_ms);
+/* Makes the server's clock jump forward or change its rate. */
 void sim_clock_disturb(struct sim *sim, size_t node);
 
 /* --- sim_node.c --- */
 
+/* Initializes a server with an empty disk, without starting it. */
 void sim_node_init(struct sim *sim, size_t node);
+/* Frees the server's core, log and disk. */
 void sim_node_deinit(struct sim *sim, size_t node);
+/* Starts a server from its disk, unless it is running or retired. In full mode, the server stays
+ * down if its log cannot be opened. */
 void sim_node_start(struct sim *sim, size_t node);
-/* Loses memory, and all but a random prefix of the writes under way. Full mode, `machine`: and the
- * store. */
+/* Crashes a server. It loses its memory and all but a random prefix of its pending writes. In full
+ * mode, a `machine` crash also loses the store. */
 void sim_node_crash(struct sim *sim, size_t node, bool machine);
+/* Sets event->now_ms, passes the event to the server's core, and checks and executes the update. */
 void sim_node_step(struct sim *sim, size_t node, struct raft_event *event);
+/* Completes the server's due writes and reports them to its core. */
 void sim_node_disk_done(struct sim *sim, size_t node);
-/* The first write that is not durable yet becomes so in the model; or it is lost. */
+/* Removes the oldest pending write from the disk model, applying it if `durable` is set. */
 void sim_node_disk_first(struct sim *sim, size_t node, bool durable);
+/* Makes all pending writes complete within the normal disk latency. */
 void sim_node_disk_hurry(struct sim *sim, size_t node);
-/* Takes a snapshot and lets the core and the disk forget some of what is in it. */
+/* Takes a snapshot of the server's applied state, and usually compacts its log afterwards. */
 void sim_node_compact(struct sim *sim, size_t node);
-/* The snapshot at `index` is on disk. */
+/* Completes the snapshot at `index` that sim_node_compact began. */
 void sim_node_snapshot_done(struct sim *sim, size_t node, raft_index index);
+/* Handles SIM_FETCHED: receives the snapshot and installs it if the core wants it. */
 void sim_node_fetched(struct sim *sim, const struct sim_event *event);
-/* The last configuration at or before `index`, with its index; false: none. */
+/* Copies the last configuration at or before `index` to `*out`. Returns false if there is none. */
 bool sim_node_configuration(const struct sim *sim, const struct sim_log *log, raft_index index,
                             struct raft_configuration *out);
-/* The log is what the disk has. */
+/* Replaces the server's in-memory log with the log in the disk model. */
 void sim_node_reload(struct sim *sim, size_t node);
-/* What it takes to go on behind the snapshot on disk. */
+/* Reconciles the disk model's log with its snapshot at startup (rule 9 in raft.h). */
 void sim_node_recover(const struct sim *sim, struct sim_node *server);
-/* Whether its log gives it a vote, or takes it away by an entry that it does not know committed. */
+/* Returns true if the server is a voter according to its log, or if it does not know yet that the
+ * entry that removed its vote is committed. */
 bool sim_node_may_campaign(const struct sim *sim, size_t node);
+/* Returns true if the server is running and not paused. */
 bool sim_node_awake(const struct sim *sim, size_t node);
 
 /* --- sim_network.c --- */
 
+/* Sends a copy of `message` from `node`. During the fault phase, it may be dropped, delayed or
+ * duplicated. */
 void sim_send(struct sim *sim, size_t node, const struct raft_message *message);
+/* Passes the event's message to the destination's core, unless that server is down or the link is
+ * now blocked. Frees the message. */
 void sim_deliver(struct sim *sim, struct sim_event *event);
+/* Frees a message and its entries. Accepts NULL. */
 void sim_message_free(struct sim_message *message);
 
 /* --- sim_check.c --- */
 
-/* Ends the program with the seed and how to replay it unless `holds`. */
+/* If `holds` is false, prints the failure and the command that replays it, and exits with status 1.
+ * The sim_check functions below report failures this way. */
 void sim_require(const struct sim *sim, bool holds, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
-/* Before the update of a step is carried out, and after. */
+/* Checks the term, vote and log changes of an update before it is executed. */
 void sim_check_update(struct sim *sim, size_t node, const struct raft_event *event,
                       const struct raft_update *update);
+/* Checks the server's role, configuration, commit index and apply index after an update. */
 void sim_check_step(struct sim *sim, size_t node, const struct raft_update *update);
+/* Checks the log matching property for the newly appended entry at `index`. */
 void sim_check_append(struct sim *sim, size_t node, raft_index index);
+/* Checks that the state on which an outgoing message depends is durable (dissertation 3.8). */
 void sim_check_message(struct sim *sim, size_t node, const struct raft_message *message);
+/* Checks that a completed read is not stale, and passes it on to the waiting client, if any. */
 void sim_check_read(struct sim *sim, size_t node, const struct raft_read *read);
 
 #endif

@@ -1,4 +1,4 @@
-/* Changes of the configuration, servers that die for good, and snapshots. */
+/* Triggers configuration changes, permanent server failures and snapshots. */
 
 #include <inttypes.h>
 #include <string.h>
@@ -23,7 +23,7 @@ void sim_change_remove(struct raft_configuration *configuration, size_t at)
     }
 }
 
-/* A new server, empty, with an id of its own. */
+/* Starts a new, empty server with a new id and adds it as a non-voter. */
 static void sim_change_add(struct sim *sim, struct raft_configuration *configuration)
 {
     const size_t node = sim->parameters.node_count++;
@@ -37,7 +37,8 @@ static void sim_change_add(struct sim *sim, struct raft_configuration *configura
     server->info[0] = (char)('a' + (int)node);
 }
 
-/* Alters one server of the configuration, mostly as an operator would. False: nothing. */
+/* Changes one server in the configuration, mostly as an operator would. Returns false if it changed
+ * nothing. */
 static bool sim_change_draw(struct sim *sim, size_t leader,
                             struct raft_configuration *configuration)
 {
@@ -102,12 +103,12 @@ void sim_change_propose(struct sim *sim, size_t node,
     }
 }
 
-/* Sometimes a server dies for good: it is to be replaced by a new one. */
+/* Fails a server permanently, so that it has to be replaced. */
 static void sim_change_retire(struct sim *sim, size_t node)
 {
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
         if (sim->nodes[i].retired) {
-            return; /* One at a time. */
+            return; /* Only one server is retired at a time. */
         }
     }
     sim_trace(sim, node, "retired", "for good if it is removed");
@@ -161,7 +162,7 @@ static void sim_compact_now(struct sim *sim)
     sim_trace(sim, node, "snapshot?", "%zu", sim->fault_count - 1);
     sim_node_compact(sim, node);
     if (sim_chance(sim, 1500) && sim->nodes[source].disk.snapshot_index > 0) {
-        /* One that was asked for long ago. */
+        /* Deliver a stale snapshot, as if it had been requested long ago. */
         sim_schedule(
             sim, &(struct sim_event){.at_ms = sim->now_ms + sim_between(sim, 0, 20),
                                      .type = SIM_FETCHED,

@@ -1,6 +1,7 @@
-/* What must hold after every step: the five properties of Raft (dissertation figure 3.2), that
- * answers rest on what is durable, that reads see everything acknowledged before them, and that
- * pre-votes change nothing. Each check is the obvious slow one, made against the whole cluster. */
+/* Checks the invariants after every step: the five Raft properties (dissertation figure 3.2), that
+ * responses depend only on durable state, that reads see all earlier commits, and that pre-votes
+ * change nothing. The checks use global knowledge of the cluster and favour simplicity over
+ * speed. */
 
 #include <inttypes.h>
 #include <stdarg.h>
@@ -72,8 +73,8 @@ static void sim_seen_grow(struct sim *sim)
     sim->seen_capacity = capacity;
 }
 
-/* Same index and term: same entry, and the same term before it. By induction that is log matching
- * for all logs that ever existed. */
+/* Entries with the same index and term must be equal and have the same preceding term. By
+ * induction, this proves log matching for all logs that ever existed. */
 void sim_check_append(struct sim *sim, size_t node, raft_index index)
 {
     const struct sim_log *log = &sim->nodes[node].log;
@@ -129,8 +130,8 @@ static void sim_check_leader(struct sim *sim, size_t node, raft_term term)
 
 /* --- commitment --- */
 
-/* Whether more than half of the leader's voters have the entry on disk, in the log or a snapshot.
- */
+/* Returns true if a majority of the leader's voters have the entry on disk, in the log or in a
+ * snapshot. */
 static bool sim_on_quorum(const struct sim *sim, size_t node, raft_index index, raft_term term)
 {
     const struct raft_configuration *configuration = raft_configuration(sim->nodes[node].raft);
@@ -219,7 +220,7 @@ void sim_check_update(struct sim *sim, size_t node, const struct raft_event *eve
                     (update->term == server->term && update->vote == server->vote),
                 "term or vote changed and is not written");
     if (event->type == RAFT_EVENT_MESSAGE && event->message->type == RAFT_PRE_VOTE_REQUEST) {
-        /* Unless its time was over, too, and it is the only voter. */
+        /* Exception: a sole voter may time out and vote for itself in the same step. */
         sim_require(sim, !update->hard_state_changed || update->vote == server->id,
                     "a pre-vote changes term or vote");
     }
@@ -234,7 +235,7 @@ void sim_check_update(struct sim *sim, size_t node, const struct raft_event *eve
     }
 }
 
-/* A leader that has not heard of a quorum for long has stepped down (6.2). */
+/* Checks that a leader steps down when it has not heard from a quorum for too long (6.2). */
 static void sim_check_quorum(const struct sim *sim, size_t node)
 {
     const struct sim_node *server = &sim->nodes[node];
@@ -260,7 +261,7 @@ static void sim_check_quorum(const struct sim *sim, size_t node)
                 server->id, long_ms);
 }
 
-/* The configuration in force is the last one in the log, committed or not (4.1). */
+/* Checks that the server uses the last configuration in its log, committed or not (4.1). */
 static void sim_check_configuration(const struct sim *sim, size_t node,
                                     const struct raft_update *update)
 {
@@ -323,7 +324,7 @@ void sim_check_step(struct sim *sim, size_t node, const struct raft_update *upda
     sim_check_apply(sim, node, update);
 }
 
-/* --- answers --- */
+/* --- responses --- */
 
 static void sim_check_acknowledgement(struct sim *sim, size_t node,
                                       const struct raft_message *message)
@@ -333,7 +334,7 @@ static void sim_check_acknowledgement(struct sim *sim, size_t node,
     const struct sim_entry *entry = sim_log_at(&disk->log, message->match_index);
 
     if (message->match_index <= disk->snapshot_index) {
-        return; /* Nothing, or what is committed. */
+        return; /* The index is 0 or covered by a snapshot, and thus committed. */
     }
     sim_require(sim, entry != NULL,
                 "server %" PRIu64 " acknowledges entry %" PRIu64 " that is not durable", server->id,
@@ -357,7 +358,6 @@ static void sim_check_acknowledgement(struct sim *sim, size_t node,
     }
 }
 
-/* Durable before answering (dissertation 3.8). */
 void sim_check_message(struct sim *sim, size_t node, const struct raft_message *message)
 {
     const struct sim_disk *disk = &sim->nodes[node].disk;

@@ -1,5 +1,6 @@
-/* Clients: each does one thing at a time, through a server that it changes now and then. All read
- * and write keys; some also take locks with sessions, and renew these in time or lose interest. */
+/* Simulates clients. Each runs one operation at a time and occasionally switches servers. All
+ * clients read and write keys. Some also acquire locks with sessions, which they renew or
+ * abandon. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -37,7 +38,7 @@ void sim_client_init(struct sim *sim)
     }
 }
 
-/* --- what is asked --- */
+/* --- commands --- */
 
 static void command_key(struct sim *sim, struct buffer *out, const struct sim_op *op,
                         uint64_t value)
@@ -126,7 +127,7 @@ static void command_check(struct sim *sim, struct buffer *out, bool critical)
     buffer_deinit(&encoded);
 }
 
-/* The same cas, with another write that is done if it is. */
+/* Encodes the CAS as a transaction, with a second write that succeeds or fails with it. */
 static void command_txn(struct buffer *out, const struct sim_op *op, uint64_t value)
 {
     struct buffer ops = {0};
@@ -151,7 +152,7 @@ static void command_txn(struct buffer *out, const struct sim_op *op, uint64_t va
 
 static void op_command(struct sim *sim, uint64_t number)
 {
-    const uint64_t value = sim->next_value + 1; /* The one that it will have. */
+    const uint64_t value = sim->next_value + 1; /* sim_command_add will assign this value. */
     struct sim_op *op = &sim->full->ops[number];
     struct buffer bytes = {0};
 
@@ -229,14 +230,14 @@ static void op_return(struct sim *sim, const struct sim_op *op, enum sim_outcome
     }
 }
 
-/* Begins an operation. */
+/* Starts an operation. */
 static void client_ask(struct sim *sim, size_t client, struct sim_op asked)
 {
     struct sim_full *full = sim->full;
     struct sim_client *asking = &full->clients[client];
 
     if (full->op_count == 0) {
-        full->op_count = 1; /* 0 is none. */
+        full->op_count = 1; /* Operation 0 is reserved. */
     }
     full->ops = sim_grow(full->ops, &full->op_capacity, full->op_count + 1, sizeof(*full->ops));
     const uint64_t number = full->op_count++;
@@ -276,7 +277,7 @@ static void client_create(struct sim *sim, size_t client)
     const struct sim_parameters *parameters = &sim->parameters;
 
     if (full->session_count == 0) {
-        full->session_count = 1; /* 0 is none. */
+        full->session_count = 1; /* Session 0 is reserved. */
     }
     full->sessions = sim_grow(full->sessions, &full->session_capacity, full->session_count + 1,
                               sizeof(*full->sessions));
@@ -295,7 +296,7 @@ static void client_create(struct sim *sim, size_t client)
     client_ask(sim, client, (struct sim_op){.kind = SIM_OP_CREATE, .session = (size_t)number});
 }
 
-/* False: nothing to be done about locks just now. */
+/* Starts a session or lock operation. Returns false if it started none. */
 static bool client_lock(struct sim *sim, size_t client)
 {
     struct sim_client *asking = &sim->full->clients[client];
@@ -310,7 +311,7 @@ static bool client_lock(struct sim *sim, size_t client)
         return true;
     }
     if (sim_chance(sim, 200)) {
-        client_forget_session(asking); /* As if its process had died: the TTL ends it. */
+        client_forget_session(asking); /* Abandon the session, as if the client had died. */
         return false;
     }
     if (sim->now_ms >= asking->renew_next_ms) {
@@ -331,13 +332,14 @@ static bool client_lock(struct sim *sim, size_t client)
     const enum sim_op_kind kind =
         asking->holds[lock] && sim_chance(sim, 5000) ? SIM_OP_UNLOCK : SIM_OP_LOCK;
     if (kind == SIM_OP_UNLOCK) {
-        asking->holds[lock] = false; /* From now on, whatever comes of it. */
+        /* The client stops relying on the lock, whatever the outcome. */
+        asking->holds[lock] = false;
     }
     client_ask(sim, client, (struct sim_op){.kind = kind, .key = lock, .session = asking->session});
     return true;
 }
 
-/* --- what comes next --- */
+/* --- choosing the next operation --- */
 
 static void client_use_key(struct sim *sim, size_t client)
 {
@@ -378,13 +380,13 @@ static void client_follow_leader(struct sim *sim, struct sim_client *client)
         const struct sim_node *server = &sim->nodes[i];
         if (server->raft != NULL && server->role == RAFT_LEADER && server->term > newest) {
             newest = server->term;
-            client->node = i; /* Others may not be members any more. */
+            client->node = i; /* Other servers may no longer be members. */
         }
     }
 }
 
-/* At the end, one of them looks at everything; and when all sessions must have ended, takes every
- * lock. */
+/* In the final phase, client 0 reads every key. Once all sessions must have expired, it acquires
+ * every lock. */
 static void client_finish(struct sim *sim, size_t client)
 {
     struct sim_full *full = sim->full;
@@ -430,9 +432,9 @@ void sim_client_next(struct sim *sim, size_t client)
     }
 }
 
-/* --- answers --- */
+/* --- responses --- */
 
-/* A client of one server never sees its state go back, nor its own writes vanish from it. */
+/* Checks that a client never sees a server's state go backwards, unless its store was wiped. */
 static void client_saw(struct sim *sim, struct sim_client *client, const struct sim_op *op)
 {
     const struct sim_server *server = &sim->full->servers[op->node];
@@ -478,8 +480,8 @@ static void client_done_session(struct sim *sim, struct sim_client *client, cons
         return;
     }
     const uint64_t ttl_ms = sim->full->sessions[op->session].ttl_ms;
-    client->renew_next_ms =
-        client->renewed_ms + ttl_ms * (sim_chance(sim, 9000) ? 1 : 3) / 3; /* Or too late. */
+    /* Sometimes renew only after a full TTL. */
+    client->renew_next_ms = client->renewed_ms + ttl_ms * (sim_chance(sim, 9000) ? 1 : 3) / 3;
 }
 
 static void client_done(struct sim *sim, struct sim_client *client, const struct sim_op *op,
@@ -528,10 +530,10 @@ void sim_client_done(struct sim *sim, uint64_t number, enum sim_outcome outcome,
         sim->stats.unknown_outcomes++;
         op->unknown = op->kind != SIM_OP_READ;
         if (op->kind == SIM_OP_LOCK || op->kind == SIM_OP_UNLOCK) {
-            client_forget_session(client); /* It may be done at any later time. */
+            client_forget_session(client); /* The operation may still take effect later. */
         }
     }
-    /* Whoever is turned away does not knock again at once. */
+    /* Back off after a rejected request. */
     const uint64_t longer_ms =
         outcome == SIM_OUTCOME_FAILED ? (uint64_t)sim->parameters.election_ms / 4 : 0;
     client_wait(sim, op->client, sim_between(sim, 1, sim->parameters.think_ms + longer_ms));

@@ -1,4 +1,5 @@
-/* Each server's clock: it begins anywhere, and runs a little fast or slow. */
+/* Simulates each server's clock, which starts at an arbitrary value and runs slightly fast or
+ * slow. */
 
 #include <inttypes.h>
 
@@ -29,13 +30,15 @@ uint64_t sim_clock_moment(const struct sim_clock *clock, uint64_t shown_ms)
     return at_ms;
 }
 
-/* A third of what lies between the lease and how long voters honour it goes to the rate, so that
- * two may differ by nearly all of it but a third, which is for a jump. */
+/* The safety margin is the difference between lease_ms and the time for which voters honour the
+ * lease. Each clock may drift by a third of it, so two clocks can differ by two thirds. The rest is
+ * left for jumps. */
 void sim_clock_init(struct sim *sim, size_t node)
 {
     const struct sim_parameters *parameters = &sim->parameters;
     struct sim_clock *clock = &sim->nodes[node].clock;
-    uint32_t honoured_ms = parameters->lease_guard_ms - 3; /* Whole milliseconds cost that much. */
+    /* Allow for rounding to whole milliseconds. */
+    uint32_t honoured_ms = parameters->lease_guard_ms - 3;
 
     if (honoured_ms > parameters->election_ms) {
         honoured_ms = parameters->election_ms;
@@ -53,7 +56,8 @@ void sim_clock_init(struct sim *sim, size_t node)
     }
 }
 
-/* Both within what the lease allows for: a jump no more than once while any lease is honoured. */
+/* Jumps and rate changes stay within the lease's margin. Jumps are far enough apart that at most
+ * one affects any lease. */
 void sim_clock_disturb(struct sim *sim, size_t node)
 {
     struct sim_clock *clock = &sim->nodes[node].clock;
@@ -74,7 +78,7 @@ void sim_clock_disturb(struct sim *sim, size_t node)
     }
     clock->base_ms = sim->now_ms;
     clock->shown_ms = shown_ms;
-    /* Its deadline comes at another time now. */
+    /* The deadline now falls on a different simulator time. */
     sim->nodes[node].wake_ms = sim->nodes[node].raft == NULL
                                    ? UINT64_MAX
                                    : sim_clock_moment(clock, sim->nodes[node].deadline_ms);

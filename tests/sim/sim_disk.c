@@ -1,6 +1,7 @@
-/* A disk: files in memory, each as reads see it and as a crash of the machine would leave it. What
- * was written since the last sync is kept as a list of extents; at the machine's crash each of them
- * is there, or not, or torn at any byte. Names come and go in the same way, in order. */
+/* Simulates a disk in memory. Each file has two versions: the one that reads see and the one that
+ * survives a machine crash. Unsynced writes are listed as extents, and a machine crash keeps each
+ * of them, loses it, or tears it at any byte. Of the unsynced directory changes, it keeps a random
+ * prefix. */
 
 #include <assert.h>
 #include <errno.h>
@@ -11,7 +12,9 @@
 #include "tests/sim/sim_full.h"
 
 enum { SIM_HANDLE_DIR = SIM_HANDLES_MAX, SIM_HANDLE_LOCK };
-enum { SIM_MARK_BYTES = 32 }; /* before the last batch: of its ordinal, and as hard to tell apart */
+/* Size of the closing mark that may precede the last batch. It has that batch's number, so damage
+ * in it also looks like a torn write. */
+enum { SIM_MARK_BYTES = 32 };
 
 /* --- files --- */
 
@@ -38,7 +41,7 @@ static void file_reserve(struct sim_files *files, struct sim_file *file, uint64_
     file->capacity = bytes;
 }
 
-/* After the bytes are written. */
+/* Records an unsynced extent. Call it after the bytes have been written. */
 static void file_note(struct sim_file *file, uint64_t offset, uint64_t bytes)
 {
     bool zeros = true;
@@ -51,7 +54,7 @@ static void file_note(struct sim_file *file, uint64_t offset, uint64_t bytes)
     file->pending[file->pending_count++] = (struct sim_extent){offset, bytes, zeros};
 }
 
-/* `bytes` of an extent reach the disk. */
+/* Makes the first `bytes` bytes of an extent durable. */
 static void file_sync_extent(struct sim_file *file, const struct sim_extent *extent, uint64_t bytes)
 {
     memcpy(file->synced + extent->offset, file->bytes + extent->offset, bytes);
@@ -60,8 +63,8 @@ static void file_sync_extent(struct sim_file *file, const struct sim_extent *ext
     }
 }
 
-/* Some of what is not synced is on the disk all the same: whole, in part, or not at all. What is
- * written twice and only then synced shows as it was at last, which is one of the ways. */
+/* Makes each unsynced extent durable completely, partly or not at all. A range that was written
+ * twice gets its latest contents, which is one of the outcomes possible on a real disk. */
 static void file_sync_some(struct sim_files *files, struct sim_file *file)
 {
     struct sim *sim = files->sim;
@@ -91,7 +94,7 @@ static void file_sync_some(struct sim_files *files, struct sim_file *file)
     file->pending_count = 0;
 }
 
-/* What reads see is what the disk has. */
+/* Drops the cached contents, so that reads see only durable data. */
 static void file_reread(struct sim_file *file)
 {
     const uint64_t rest = file->capacity - file->synced_size;
@@ -103,7 +106,7 @@ static void file_reread(struct sim_file *file)
     file->size = file->synced_size;
 }
 
-/* --- names --- */
+/* --- directory entries --- */
 
 static struct sim_file **folder_find(struct sim_folder *folder, const char *name)
 {
@@ -115,7 +118,7 @@ static struct sim_file **folder_find(struct sim_folder *folder, const char *name
     return NULL;
 }
 
-/* `file` NULL: the name goes. */
+/* Points `name` at `file`, or removes it if `file` is NULL. */
 static void folder_set(struct sim_files *files, struct sim_folder *folder, const char *name,
                        struct sim_file *file)
 {
@@ -144,7 +147,7 @@ static void folder_set(struct sim_files *files, struct sim_folder *folder, const
     }
 }
 
-/* In the folder as it is seen, and to be made durable later. */
+/* Changes the visible directory and records the change for the next directory sync. */
 static void folder_change(struct sim_files *files, const char *name, struct sim_file *file)
 {
     sim_require(files->sim, files->change_count < SIM_NAMES_MAX, "a folder that is never synced");
@@ -158,7 +161,7 @@ static void folder_change(struct sim_files *files, const char *name, struct sim_
     folder_set(files, &files->folder, name, file);
 }
 
-/* The first `count` changes reach the disk, the others are forgotten. */
+/* Makes the first `count` directory changes durable and discards the rest. */
 static void folder_sync(struct sim_files *files, size_t count)
 {
     for (size_t i = 0; i < files->change_count; i++) {
@@ -171,9 +174,9 @@ static void folder_sync(struct sim_files *files, size_t count)
     files->change_count = 0;
 }
 
-/* --- the table --- */
+/* --- struct wal_files --- */
 
-/* True when the process is as good as dead: nothing is changed any more. */
+/* Counts one change. Returns true if the simulated process has died, so the change must fail. */
 static bool disk_frozen(struct sim_files *files)
 {
     if (!files->frozen) {
@@ -192,7 +195,7 @@ bool sim_disk_is_full(const struct sim_files *files)
            (files->full_until_ms > files->sim->now_ms && !files->sim->healed);
 }
 
-/* Whether bytes up to `end` of the file would need room that there is not. */
+/* Returns true if the disk is full and the file is new or would have to grow to `end`. */
 static bool disk_lacks_space(const struct sim_files *files, const struct sim_file *file,
                              uint64_t end)
 {
@@ -353,7 +356,7 @@ static ssize_t disk_pwritev(void *host, int handle, const struct iovec *iov, int
         return -ENOSPC;
     }
     if (files->frozen && files->steps_left == 0 && sim_chance(files->sim, 5000)) {
-        left = sim_between(files->sim, 0, total); /* Killed in the middle, else right after it. */
+        left = sim_between(files->sim, 0, total); /* The process dies partway through this write. */
     }
     file_reserve(files, file, offset + left);
     if (offset + left > file->size) {
@@ -398,7 +401,7 @@ static int disk_fdatasync(void *host, int handle)
         return -EIO;
     }
     if (files->sync_fails && file->pending_count > 0) {
-        /* The cache calls clean what never came to the disk. */
+        /* As on Linux, a failed sync marks the pages clean even though some were not written. */
         files->sync_fails = false;
         file_sync_some(files, file);
         return -EIO;
@@ -461,7 +464,7 @@ static int disk_random(void *host, void *out, size_t bytes)
     return 0;
 }
 
-/* --- the same, as snapshots ask for it --- */
+/* --- struct snapshot_ops --- */
 
 static int disk_ops_dir_make(void *host, const char *path)
 {
@@ -470,7 +473,7 @@ static int disk_ops_dir_make(void *host, const char *path)
     return -EEXIST;
 }
 
-/* What is called back may remove names. */
+/* Iterates over a copy of the directory, because the callback may remove names. */
 static int disk_ops_dir_list(void *host, int dir, int (*on_name)(void *context, const char *name),
                              void *context)
 {
@@ -512,7 +515,7 @@ static int disk_ops_reserve(void *host, int file, uint64_t bytes)
     return disk_lacks_space(host, disk_file(host, file), bytes) ? -ENOSPC : 0;
 }
 
-/* --- life --- */
+/* --- setup and crashes --- */
 
 void sim_disk_init(struct sim *sim, struct sim_files *files, uint64_t random)
 {
@@ -604,10 +607,10 @@ void sim_disk_crash(struct sim *sim, size_t node, struct sim_files *files, bool 
     }
 }
 
-/* --- bits --- */
+/* --- bit flips --- */
 
-/* The log ends in the file with the last name: there, what was written last looks like a torn write
- * if it is damaged, which nobody can tell apart. */
+/* Never flips a bit in a file's last synced write, because recovery cannot distinguish damage at
+ * the end of the log from a torn write. */
 bool sim_disk_flip(struct sim *sim, size_t node)
 {
     struct sim_files *files = &sim->full->files[node];

@@ -1,7 +1,6 @@
-/* Faults that are played in more than one move, because chance alone hardly ever plays them: a
- * leader is deposed while it believes to lead, and the network splits while the configuration
- * changes. What comes later has its chance from the first move, so that leaving the fault out
- * leaves out all of it. */
+/* Injects multi-step faults that random faults would rarely produce: deposing a leader without its
+ * knowledge, and partitioning the network during a configuration change. The later steps derive
+ * their random numbers from the first, so omitting the fault omits all of its steps. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -37,7 +36,7 @@ void sim_parameters_duel(struct sim *sim)
     parameters->fault_weights[SIM_FAULT_DEPOSE] = 5;
 }
 
-/* What is on its way to the server takes much longer: late words of a world that has moved on. */
+/* Delays all messages in flight to the server, so that they are stale when they arrive. */
 static void sim_stretch(struct sim *sim, size_t node)
 {
     const uint64_t election_ms = sim->parameters.election_ms;
@@ -58,7 +57,7 @@ static void sim_stretch(struct sim *sim, size_t node)
     free(events);
 }
 
-/* Somebody reads from it at all times, while others write elsewhere, little or much. */
+/* Schedules frequent reads at `node`, and few or many writes at any other leader. */
 static void sim_depose_clients(struct sim *sim, size_t node)
 {
     const uint64_t end_ms = 3 * (uint64_t)sim->parameters.election_ms;
@@ -84,7 +83,8 @@ static void sim_depose_tell(struct sim *sim, size_t node)
     }
 }
 
-/* The others forget what they have promised. Not `deaf`. */
+/* Restarts servers other than `node` and `deaf`, so that they forget their last contact with the
+ * leader. */
 static void sim_depose_restart(struct sim *sim, size_t node, size_t deaf)
 {
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
@@ -94,7 +94,7 @@ static void sim_depose_restart(struct sim *sim, size_t node, size_t deaf)
                                                   .type = SIM_START,
                                                   .node = i});
             if (sim->full != NULL && sim_chance(sim, 5000)) {
-                /* What it found there may not be on disk. */
+                /* Crash the machine too, in case the restart relied on unsynced data. */
                 sim_schedule(sim,
                              &(struct sim_event){.at_ms = sim->now_ms + sim_between(sim, 6, 60),
                                                  .type = SIM_FALL,
@@ -107,7 +107,8 @@ static void sim_depose_restart(struct sim *sim, size_t node, size_t deaf)
 
 static void sim_depose_cut(struct sim *sim, size_t node)
 {
-    /* It may be heard, and hear nothing; and what was on its way to it may come late. */
+    /* The isolation may be one-way, so that the server can send but not receive. Messages in flight
+     * to it may also be delayed. */
     const bool heard = sim_chance(sim, 3000);
     const bool stretched = sim_chance(sim, 4000);
     unsigned unheard = sim_chance(sim, 5000) ? 10000 : 7000;
@@ -128,7 +129,8 @@ static void sim_depose_cut(struct sim *sim, size_t node)
     }
 }
 
-/* It is heard again while it has writes under way that are worth nothing. */
+/* Gives the isolated server slow pending writes that will never commit, and schedules its
+ * reconnection. */
 static void sim_rejoin_later(struct sim *sim, size_t node)
 {
     const uint64_t election_ms = sim->parameters.election_ms;
@@ -145,9 +147,9 @@ static void sim_rejoin_later(struct sim *sim, size_t node)
                                      .op = sim_random(sim)});
 }
 
-/* The hardest test of a lease: the leader is alive, but cut off from the others, who elect another
- * one, write there, and somebody reads from the first at all times. `deaf` has not heard it for
- * some time already. */
+/* The hardest test of the lease. The leader stays alive but is isolated and keeps receiving reads,
+ * while the others elect a new leader and accept writes. Server `deaf` stopped hearing from the
+ * leader earlier. */
 static void sim_depose_now(struct sim *sim, size_t node, size_t deaf)
 {
     const bool restarted = sim_chance(sim, 3000);
@@ -165,7 +167,7 @@ static void sim_depose_now(struct sim *sim, size_t node, size_t deaf)
     sim_depose_clients(sim, node);
 }
 
-/* The others' logs have nothing for it any more. */
+/* Reconnects `node` after the others have compacted the entries that it needs. */
 static void sim_rejoin(struct sim *sim, size_t node)
 {
     const size_t source = sim_between(sim, 0, sim->parameters.node_count - 1);
@@ -177,7 +179,7 @@ static void sim_rejoin(struct sim *sim, size_t node)
     }
     sim_network_heal(sim);
     if (source != node && sim->nodes[source].disk.snapshot_index > 0 && sim_chance(sim, 5000)) {
-        /* Asked for before, and it comes before anything else. */
+        /* Deliver a previously requested snapshot ahead of other messages. */
         sim_schedule(sim, &(struct sim_event){.at_ms = sim->now_ms + sim_between(sim, 0, 3),
                                               .type = SIM_FETCHED,
                                               .node = node,
@@ -198,15 +200,15 @@ void sim_depose(struct sim *sim, size_t node)
     case 0:
         deaf = node;
         break;
-    case 1: /* Answers of this moment are on their way. */
+    case 1: /* Isolate the leader while responses are in flight. */
         sim_propose_at(sim, node);
         deaf = node;
         wait_ms = sim_between(sim, 1, 2 * sim->parameters.latency_ms);
         break;
-    case 2: /* One has not heard it for as long as it owes it. */
+    case 2: /* One follower's lease guard has already expired. */
         wait_ms = sim_between(sim, guard_ms, guard_ms + election_ms);
         break;
-    default: /* One has not heard it for long, and stands for election again and again. */
+    default: /* One follower has timed out and keeps starting elections. */
         wait_ms = sim_between(sim, election_ms, 4 * election_ms);
         break;
     }
@@ -241,8 +243,8 @@ void sim_elected(struct sim *sim, size_t node)
     sim_fault_leave(sim, random);
 }
 
-/* The leader keeps `count` of the configuration's servers, itself included; the rest falls where it
- * may. */
+/* Partitions the network so that at most `count` of the configuration's servers, including the
+ * leader, are on the leader's side. Servers outside the configuration get a random side. */
 static void sim_split_off(struct sim *sim, size_t node,
                           const struct raft_configuration *configuration, size_t count)
 {
@@ -266,8 +268,8 @@ static void sim_split_off(struct sim *sim, size_t node,
     }
 }
 
-/* A leader has just been elected. It is asked to take a voter out, and is left with half of the
- * voters, or with none but itself: each side may then go by a configuration of its own. */
+/* Asks a newly elected leader to remove a voter, then isolates it alone or with up to half of the
+ * voters. Each side may then use a different configuration. */
 static void sim_split(struct sim *sim, size_t node)
 {
     if (!sim_node_awake(sim, node) || sim->nodes[node].role != RAFT_LEADER) {

@@ -1,4 +1,4 @@
-/* What goes wrong, one at a time. */
+/* Injects random faults, one at a time. */
 
 #include <assert.h>
 #include <inttypes.h>
@@ -7,7 +7,7 @@
 
 #include "tests/sim/sim_full.h"
 
-/* --- what is left out --- */
+/* --- omitted faults --- */
 
 static bool sim_left_out(const struct sim *sim, size_t number)
 {
@@ -44,7 +44,8 @@ void sim_network_heal(struct sim *sim)
 
 void sim_crash_and_restart(struct sim *sim, size_t node, bool machine)
 {
-    /* Often back so soon that nobody notices, except that it has forgotten what it promised. */
+    /* Often restart the server before the others notice, to test that it still honours the leader's
+     * lease. */
     const uint64_t longest_ms = sim_chance(sim, 4000) ? sim->parameters.election_ms / 4
                                                       : 4 * (uint64_t)sim->parameters.election_ms;
     const uint64_t down_ms = sim_between(sim, 1, longest_ms);
@@ -54,7 +55,7 @@ void sim_crash_and_restart(struct sim *sim, size_t node, bool machine)
     sim_schedule(
         sim, &(struct sim_event){.at_ms = sim->now_ms + down_ms, .type = SIM_START, .node = node});
     if (unsynced && !sim->healed && sim_chance(sim, 7000)) {
-        /* What it found there may not be on disk: if the machine goes now, it shows. */
+        /* Crash the machine right after the restart, to detect reliance on unsynced data. */
         sim_schedule(sim, &(struct sim_event){.at_ms = sim->now_ms + down_ms + 1,
                                               .type = SIM_FALL,
                                               .node = node,
@@ -62,7 +63,7 @@ void sim_crash_and_restart(struct sim *sim, size_t node, bool machine)
     }
 }
 
-/* Single links in one direction: a server that one peer hears and another does not. */
+/* Blocks random one-way links, so that some peers hear a server and others do not. */
 static void sim_cut_links(struct sim *sim)
 {
     const unsigned share = (unsigned)sim_between(sim, 1000, 5000);
@@ -76,7 +77,7 @@ static void sim_cut_links(struct sim *sim)
     sim->stats.cut_links++;
 }
 
-/* Two groups that do not hear each other; or, asymmetric, only one of them does not hear. */
+/* Splits the servers into two groups. An asymmetric partition blocks only one direction. */
 static void sim_partition(struct sim *sim, bool symmetric)
 {
     bool left[SIM_NODES_MAX];
@@ -113,7 +114,7 @@ void sim_lost(struct sim *sim, size_t node, raft_id peer)
     sim_node_step(sim, node, &event);
 }
 
-/* Of one link, or of all of a server's; one end may learn of it and not the other. */
+/* Resets one or all of a server's connections. Possibly only one end notices. */
 static void sim_reset(struct sim *sim, size_t node)
 {
     const bool all = sim_chance(sim, 5000);
@@ -147,7 +148,8 @@ void sim_transfer(struct sim *sim, size_t node)
 
 /* --- servers --- */
 
-/* A log can only be damaged while another server's is not, and while enough others are there. */
+/* Returns true if no server is retired or has a corrupt log, so the cluster can afford to lose
+ * one. */
 static bool sim_may_damage(const struct sim *sim)
 {
     size_t lost = 0;
@@ -163,7 +165,7 @@ static void sim_flip(struct sim *sim, size_t node)
     if (!sim_may_damage(sim) || sim->nodes[node].raft == NULL) {
         return;
     }
-    /* Sometimes it goes on, and may read what is damaged. */
+    /* Sometimes the server keeps running and may read the corrupt entry. */
     if (sim_chance(sim, 6000)) {
         sim_crash_and_restart(sim, node, sim_chance(sim, 5000));
     }

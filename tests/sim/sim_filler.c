@@ -1,5 +1,5 @@
-/* Writes that no client waits for: of all sizes, and of the kinds that clients have no use for.
- * Their one judge is that all servers make the same of them. */
+/* Generates background writes of various sizes, including command types that the clients do not
+ * use. The only check on them is that all servers apply them identically. */
 
 #include <inttypes.h>
 #include <string.h>
@@ -23,7 +23,7 @@ static struct slice filler_key(struct sim *sim, char out[16])
     return slice_from_text(out);
 }
 
-/* Some of them are refused, and then leave nothing behind. */
+/* Encodes a random transaction. Some fail, and must then change nothing. */
 static void filler_txn(struct sim *sim, struct buffer *out)
 {
     static const enum txn_verb verbs[] = {TXN_SET, TXN_CAS, TXN_DELETE, TXN_GET, TXN_DELETE_TREE};

@@ -23,59 +23,59 @@
 enum {
     FLEET_MACHINES = 5,
     FLEET_STEP_MS = 100,
-    FLEET_STEPS = 1000,                   /* of a run */
-    FLEET_FAILED_MS = 5000,               /* silence after which membership calls a member failed */
-    FLEET_GIVEN_UP_MS = 15000,            /* and the leader gives it up */
-    FLEET_HEARD_MS = RECONCILE_UNSEEN_MS, /* after which a new leader has heard of all */
-    FLEET_GRACE_MS = 2000,                /* for the catalog to follow */
+    FLEET_STEPS = 1000,                   /* steps in one run */
+    FLEET_FAILED_MS = 5000,               /* silence after which gossip marks a member failed */
+    FLEET_GIVEN_UP_MS = 15000,            /* silence after which a failed member counts as left */
+    FLEET_HEARD_MS = RECONCILE_UNSEEN_MS, /* time for a new leader to hear from all members */
+    FLEET_GRACE_MS = 2000,                /* time allowed for the catalog to catch up */
     FLEET_NAME_BYTES = 16,
 };
 
-/* What a machine's server, or the one that was there before, is to the leader. */
+/* The leader's view of a machine's current or former server. */
 struct fleet_member {
     unsigned id;
     char name[FLEET_NAME_BYTES];
-    size_t machine; /* its address */
+    size_t machine; /* stands for the member's address */
     enum reconcile_rumour rumour;
     uint64_t heard_ms;
     uint64_t changed_ms;
 };
 
 struct fleet_machine {
-    char name[FLEET_NAME_BYTES]; /* node_name of its configuration */
-    unsigned id;                 /* in its data_dir */
+    char name[FLEET_NAME_BYTES]; /* the configured node_name */
+    unsigned id;                 /* the node id in its data_dir */
     bool up;
     uint64_t up_ms;        /* when it last went up or down */
-    uint64_t start_ms;     /* it is started again then */
-    bool gone;             /* it went down in order, or comes back under another name */
-    bool unsynced;         /* its agent has yet to tell the catalog what it runs */
-    uint64_t synced_ms;    /* when it last did, after a start */
-    bool held_back;        /* it was critical when it came back */
-    size_t mute_to;        /* this other machine gets no answer from it; its own number: none */
+    uint64_t start_ms;     /* when it restarts */
+    bool gone;             /* it left gracefully or will return under another name */
+    bool unsynced;         /* its agent has not synced its services to the catalog yet */
+    uint64_t synced_ms;    /* when the first sync after the last start completed */
+    bool held_back;        /* its node was critical when it restarted */
+    size_t mute_to;        /* a machine that cannot reach this one; its own number means none */
     bool registered;       /* its database's service is registered with its agent */
-    unsigned ttl_session;  /* of the database, renewed wherever it finds a server; 0: none */
-    unsigned serf_session; /* depends on the server's health; 0: none */
+    unsigned ttl_session;  /* the database's TTL-only session, or 0 */
+    unsigned serf_session; /* a session that depends on serfHealth, or 0 */
 };
 
 struct fleet {
-    struct sim sim; /* chance, and how to fail */
+    struct sim sim; /* provides the time, random numbers and failure reports */
     struct store *store;
     uint64_t index;
     uint64_t leader_since_ms;
-    uint64_t restored_ms; /* when the state was last replaced */
+    uint64_t restored_ms; /* when a backup was last restored */
     size_t leader;
     unsigned last_id;
     struct fleet_machine machines[FLEET_MACHINES];
-    struct fleet_member members[4 * FLEET_MACHINES]; /* as the leader sees them */
+    struct fleet_member members[4 * FLEET_MACHINES]; /* the leader's view */
     size_t member_count;
     struct reconcile_strangers strangers;
     uint64_t session_check_grace_ms;
-    struct buffer backup; /* records for a restore */
+    struct buffer backup; /* records of the last backup */
     struct restore_sum backup_sum;
-    uint64_t excused_ms; /* until then nobody can have noticed what is wrong in the catalog */
+    uint64_t excused_ms; /* the catalog may legitimately be out of date until then */
 };
 
-static struct store *fleet_store; /* the process's, emptied for each run */
+static struct store *fleet_store; /* shared by all runs and emptied before each */
 
 static void fleet_excuse(struct fleet *fleet, uint64_t time_ms)
 {
@@ -113,7 +113,7 @@ static struct command_result fleet_apply(struct fleet *fleet, struct buffer *com
     return result;
 }
 
-/* What an archive of the state would hold. */
+/* Saves the records that a snapshot archive would contain. */
 static void fleet_save(struct fleet *fleet)
 {
     struct store_txn txn;
@@ -153,7 +153,8 @@ static void fleet_restore(struct fleet *fleet)
     sim_require(&fleet->sim, result.status == COMMAND_DONE, "restore: %s", result.error.text);
     fleet_excuse(fleet, FLEET_GRACE_MS);
     fleet->restored_ms = fleet->sim.now_ms;
-    for (size_t i = 0; i < FLEET_MACHINES; i++) { /* The sessions of now are gone with the state. */
+    /* The restore has replaced the current sessions. */
+    for (size_t i = 0; i < FLEET_MACHINES; i++) {
         fleet->machines[i].ttl_session = 0;
         fleet->machines[i].serf_session = 0;
     }
@@ -175,7 +176,7 @@ static void fleet_put_check(struct buffer *checks, const char *id, const char *s
     buffer_deinit(&bytes);
 }
 
-/* The agent registers its node, and its database's service with its check. */
+/* Models an agent's sync, which registers its node and the database's service and check. */
 static void fleet_sync(struct fleet *fleet, struct fleet_machine *machine)
 {
     char id[UUID_TEXT_BYTES + 1];
@@ -199,7 +200,7 @@ static void fleet_sync(struct fleet *fleet, struct fleet_machine *machine)
     if (result.status == COMMAND_REFUSED) {
         sim_trace(&fleet->sim, fleet->leader, "fleet", "%s is refused: %s", machine->name,
                   result.error.text);
-    } else if (!machine->registered) { /* It removes what it does not know. */
+    } else if (!machine->registered) { /* An agent deregisters services that it does not run. */
         command_encode_deregister(&command, slice_from_text(machine->name), SLICE_LITERAL("db"),
                                   SLICE_EMPTY);
         (void)fleet_apply(fleet, &command);
@@ -211,7 +212,7 @@ static void fleet_sync(struct fleet *fleet, struct fleet_machine *machine)
     buffer_deinit(&checks);
 }
 
-/* Creates a session through the machine's server. 0: it was refused. */
+/* Creates a session on the machine's node. Returns its number, or 0 if it was refused. */
 static unsigned fleet_create_session(struct fleet *fleet, const struct fleet_machine *machine,
                                      bool by_ttl)
 {
@@ -234,7 +235,7 @@ static unsigned fleet_create_session(struct fleet *fleet, const struct fleet_mac
     return result.status == COMMAND_DONE ? number : 0;
 }
 
-/* Whether a living server must be in the catalog by now. */
+/* Returns true if the machine has been up for long enough that the catalog must show it. */
 static bool fleet_is_settled(const struct fleet *fleet, const struct fleet_machine *machine)
 {
     return machine->up && !machine->unsynced &&
@@ -264,7 +265,7 @@ static void fleet_agents(struct fleet *fleet)
     }
 }
 
-/* --- membership, and the leader --- */
+/* --- membership and the leader --- */
 
 static struct fleet_member *fleet_find_member(struct fleet *fleet, unsigned id)
 {
@@ -283,7 +284,8 @@ static void fleet_forget_member(struct fleet *fleet, size_t place)
             (fleet->member_count - place) * sizeof(fleet->members[0]));
 }
 
-/* As server/gossip/membership.c: whoever stood at the address before has gone. */
+/* Marks a machine's member alive. As in server/gossip/membership.c, it replaces any earlier member
+ * at the same address. */
 static void fleet_hear(struct fleet *fleet, size_t number)
 {
     const struct fleet_machine *machine = &fleet->machines[number];
@@ -331,7 +333,8 @@ static void fleet_judge_members(struct fleet *fleet)
     }
 }
 
-/* How many servers hold the member for failed: all that live, or one that it cannot reach. */
+/* Returns how many servers report the member unreachable: all live servers if it has failed, and
+ * otherwise at most the one in mute_to. */
 static size_t fleet_accusers(const struct fleet *fleet, const struct fleet_member *member)
 {
     const struct fleet_machine *machine = &fleet->machines[member->machine];
@@ -363,7 +366,7 @@ static struct reconcile_verdict fleet_judge(const struct fleet *fleet,
     return reconcile_judge(&evidence);
 }
 
-/* Commands are written down, and applied when the comparison has read all. */
+/* Collects the commands, which are applied after the comparison has finished reading. */
 static void fleet_on_difference(void *context, enum catalog_member_status status, struct slice name,
                                 const struct buffer *command)
 {
@@ -415,7 +418,7 @@ static void fleet_reconcile(struct fleet *fleet)
     buffer_deinit(&commands);
 }
 
-/* Another server leads. */
+/* Makes the next live server the leader. */
 static void fleet_elect(struct fleet *fleet)
 {
     for (size_t i = 0; i < FLEET_MACHINES; i++) {
@@ -428,21 +431,22 @@ static void fleet_elect(struct fleet *fleet)
     }
     fleet->leader_since_ms = fleet->sim.now_ms;
     reconcile_strangers_deinit(&fleet->strangers);
-    if (sim_chance(&fleet->sim, 3000)) { /* It was started a moment ago, and knows nobody. */
+    /* The new leader has just started and knows no members yet. */
+    if (sim_chance(&fleet->sim, 3000)) {
         fleet->member_count = 0;
         fleet_excuse(fleet, FLEET_HEARD_MS + FLEET_GRACE_MS);
     }
     sim_trace(&fleet->sim, fleet->leader, "fleet", "%s leads", fleet->machines[fleet->leader].name);
 }
 
-/* --- what happens to machines --- */
+/* --- machine faults --- */
 
 static void fleet_stop(struct fleet *fleet, struct fleet_machine *machine)
 {
     machine->up = false;
     machine->gone = false;
     machine->up_ms = fleet->sim.now_ms;
-    /* At once, before anybody has noticed, or much later. */
+    /* Restart either immediately, before anyone notices, or after up to 40 seconds. */
     machine->start_ms =
         fleet->sim.now_ms + sim_between(&fleet->sim, 0, 1) * sim_between(&fleet->sim, 1, 40000);
 }
@@ -485,7 +489,8 @@ static void fleet_disturb(struct fleet *fleet)
     case 3:
         fleet_stop(fleet, machine);
         machine->gone = true;
-        fleet_excuse(fleet, FLEET_FAILED_MS + FLEET_GRACE_MS); /* Somebody is named as it was. */
+        /* The old name stays in the catalog for a while. */
+        fleet_excuse(fleet, FLEET_FAILED_MS + FLEET_GRACE_MS);
         (void)snprintf(machine->name, sizeof(machine->name), "n%u", ++fleet->last_id);
         sim_trace(&fleet->sim, fleet->leader, "fleet", "one is called %s from now on",
                   machine->name);
@@ -522,7 +527,7 @@ static void fleet_disturb(struct fleet *fleet)
     }
 }
 
-/* Whether the machine's own node is critical. */
+/* Returns true if the machine's node is in the catalog and its serfHealth is critical. */
 static bool fleet_is_critical(const struct fleet *fleet, const struct fleet_machine *machine)
 {
     const struct slice name = slice_from_text(machine->name);
@@ -541,7 +546,8 @@ static bool fleet_is_critical(const struct fleet *fleet, const struct fleet_mach
     return critical;
 }
 
-/* Who had the name before counts as alive until its silence tells: till then two have it. */
+/* Suspends the checks while two members have the same name. The previous owner counts as alive
+ * until gossip detects its failure. */
 static void fleet_excuse_heir(struct fleet *fleet, const struct fleet_machine *machine)
 {
     for (size_t i = 0; i < fleet->member_count; i++) {
@@ -555,7 +561,7 @@ static void fleet_excuse_heir(struct fleet *fleet, const struct fleet_machine *m
     }
 }
 
-/* With session_check_grace a host may be away for that long and keep its locks. */
+/* Checks that a machine that returns within session_check_grace keeps its session. */
 static void fleet_check_grace(const struct fleet *fleet, const struct fleet_machine *machine)
 {
     struct uuid id = {{0}};
@@ -574,7 +580,7 @@ static void fleet_check_grace(const struct fleet *fleet, const struct fleet_mach
     store_read_end(&txn);
 }
 
-/* Without a majority there is no leader, and nobody is judged. */
+/* Suspends the checks while a majority is down, because no member can be declared failed then. */
 static void fleet_excuse_minority(struct fleet *fleet)
 {
     size_t up = 0;
@@ -611,7 +617,7 @@ static void fleet_machines(struct fleet *fleet)
     fleet_excuse_minority(fleet);
 }
 
-/* --- what must hold --- */
+/* --- invariants --- */
 
 static void fleet_check_living(const struct fleet *fleet, struct store_txn *txn,
                                const struct fleet_machine *machine)
@@ -638,7 +644,8 @@ static void fleet_check_living(const struct fleet *fleet, struct store_txn *txn,
                 "%s lives, and a session that depends on it has ended", machine->name);
 }
 
-/* Whether somebody runs the checks of the node's services, or died too recently to be missed. */
+/* Returns true if an agent runs the checks of the node's services, or died too recently for that to
+ * be detected. */
 static bool fleet_is_checked(const struct fleet *fleet, struct slice name)
 {
     for (size_t i = 0; i < FLEET_MACHINES; i++) {
@@ -653,7 +660,8 @@ static bool fleet_is_checked(const struct fleet *fleet, struct slice name)
     return fleet->sim.now_ms <= fleet->excused_ms;
 }
 
-/* Else DNS names the former primary beside the new one. */
+/* Checks that a returning node stays critical until its agent has synced. Otherwise DNS could
+ * return the former primary together with the new one. */
 static void fleet_check_returned(const struct fleet *fleet, const struct fleet_machine *machine)
 {
     sim_require(&fleet->sim,
@@ -664,8 +672,8 @@ static void fleet_check_returned(const struct fleet *fleet, const struct fleet_m
                 "%s is named before its agent has said what it runs", machine->name);
 }
 
-/* Whether nobody knows the node's member, and it may yet be heard: of a restored node, or by a new
- * leader. */
+/* Returns true if the leader does not know the node's member but is still waiting to hear from it,
+ * after a restore or an election. */
 static bool fleet_is_awaited(const struct fleet *fleet, struct slice node_id)
 {
     const uint64_t since_ms =

@@ -1,4 +1,4 @@
-/* What a run in the full mode has beyond the core's. */
+/* Allocates and frees the additional state of a full-mode run. */
 
 #include <stdlib.h>
 

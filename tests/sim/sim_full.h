@@ -1,18 +1,18 @@
 #ifndef TESTS_SIM_SIM_FULL_H
 #define TESTS_SIM_SIM_FULL_H
 
-/* The full mode: what each server has beyond its core, the clients, and what is remembered to judge
- * them by.
+/* The simulator's full mode adds storage, a state machine and clients to each server, and records
+ * what is needed to check them. A failed check exits the process (see sim_require).
  *
- * sim_disk.c    simulated files: what is not synced may be lost or torn, syncs fail, bits flip
- * sim_wal.c     the real log (raft/wal.h) on them, held against the model in sim_node.c
- * sim_state.c   the real state machine on a real store
- * sim_snapshot.c the real snapshots on simulated files
- * sim_session.c what a leader does for sessions: their timers, renewals, ends
- * sim_server.c  requests: writes go to the leader, reads wait until they may be answered
- * sim_client.c  clients: keys, locks, sessions
- * sim_filler.c  writes that no client waits for
- * sim_judge.c   locks, TTLs, and the histories at the end */
+ * - sim_disk.c simulates files with lost and torn writes, failed syncs and flipped bits.
+ * - sim_wal.c runs the real log (raft/wal.h) and compares it with the model in sim_node.c.
+ * - sim_state.c runs the real state machine on a real store.
+ * - sim_snapshot.c runs the real snapshot code on simulated files.
+ * - sim_session.c implements the leader's session timers, renewals and expiry.
+ * - sim_server.c routes writes to the leader and delays reads until they are safe.
+ * - sim_client.c implements clients that use keys, locks and sessions.
+ * - sim_filler.c generates background writes.
+ * - sim_judge.c checks locks, TTLs and the final histories. */
 
 #include "kv/store.h"
 #include "kv/util/buffer.h"
@@ -25,15 +25,19 @@
 #include "tests/sim/sim_linear.h"
 
 enum {
+    /* Clients in one run. */
     SIM_CLIENTS_MAX = 8,
     SIM_KEYS = 3,
     SIM_LOCKS = 2,
-    SIM_FILES_MAX = 256,  /* on one disk at one time, those included that only a crash would show */
-    SIM_HANDLES_MAX = 32, /* open on one disk */
-    SIM_NAMES_MAX = 256,  /* changes of a folder that are not synced */
+    SIM_FILES_MAX = 256,  /* files in one simulated directory */
+    SIM_HANDLES_MAX = 32, /* open files on one disk */
+    SIM_NAMES_MAX = 256,  /* unsynced changes to one directory */
+    /* Size of a file name, including the NUL. */
     SIM_FILE_NAME_MAX = 40,
-    SIM_APPLY_STEP = 8,        /* every server stops applying at these indexes, to be compared */
-    SIM_TTL_LAST_MS = 1000000, /* of the session at the very end */
+    /* Every server commits at multiples of this index, so that their states can be compared. */
+    SIM_APPLY_STEP = 8,
+    SIM_TTL_LAST_MS = 1000000, /* TTL of the session for the final lock check */
+    /* States that the linearizability search may visit per key. */
     SIM_LINEAR_STATES_MAX = 2000000,
 };
 
@@ -42,21 +46,21 @@ enum {
 struct sim_extent {
     uint64_t offset;
     uint64_t bytes;
-    bool zeros; /* nothing but */
+    bool zeros; /* the extent contains only zeros */
 };
 
 struct sim_file {
-    unsigned references; /* names, durable names, handles */
-    uint8_t *bytes;      /* as reads see it */
+    unsigned references; /* count of directory entries and handles */
+    uint8_t *bytes;      /* the contents that reads return */
     uint64_t size;
-    uint8_t *synced; /* what a crash of the machine cannot take */
+    uint8_t *synced; /* the contents that survive a machine crash */
     uint64_t synced_size;
-    uint64_t capacity;          /* of both */
-    struct sim_extent *pending; /* written since; an allocation counts */
+    uint64_t capacity;          /* allocated size of `bytes` and of `synced` */
+    struct sim_extent *pending; /* writes and allocations since the last sync */
     size_t pending_count;
     size_t pending_capacity;
-    uint64_t last_synced;   /* where the last write that was synced, and not of zeros, begins; */
-    uint64_t synced_before; /* and the one before it, which is the last again if it is cut off */
+    uint64_t last_synced;   /* start offset of the last synced write that was not all zeros */
+    uint64_t synced_before; /* previous value of last_synced; restored if that write is zeroed */
 };
 
 struct sim_name {
@@ -64,11 +68,11 @@ struct sim_name {
     struct sim_file *file;
 };
 
-/* A change of the folder that is not synced. `file` NULL: the name goes. */
+/* An unsynced directory change. If `file` is NULL, the name is removed. */
 struct sim_name_change {
     char name[SIM_FILE_NAME_MAX];
     struct sim_file *file;
-    bool with_next; /* both or neither: a rename */
+    bool with_next; /* atomic with the next change; the two form a rename */
 };
 
 struct sim_folder {
@@ -79,19 +83,20 @@ struct sim_folder {
 struct sim_files {
     struct sim *sim;
     struct wal_files table;
-    struct snapshot_ops ops; /* the same disk, as snapshots see it */
-    uint64_t random;         /* of the log's salts; of all that happens to snapshots */
+    struct snapshot_ops ops; /* the snapshot code's interface to the same disk */
+    uint64_t random;         /* generator state for the log's salts or for snapshot faults */
     struct sim_folder folder;
     struct sim_folder durable;
     struct sim_name_change changes[SIM_NAMES_MAX];
     size_t change_count;
-    struct sim_file *handles[SIM_HANDLES_MAX]; /* of files; the folder's and the lock's have none */
+    /* regular files only; the directory and the lock have fixed handles */
+    struct sim_file *handles[SIM_HANDLES_MAX];
     bool handle_used[SIM_HANDLES_MAX];
-    bool sync_fails; /* the next one */
-    bool garbles;    /* what was not synced may be something else after a crash */
-    bool frozen;     /* the process dies after `steps_left` more changes: then all fails */
+    bool sync_fails; /* the next sync fails */
+    bool garbles;    /* a crash may corrupt unsynced data */
+    bool frozen;     /* simulate a dying process: all changes fail after `steps_left` more */
     unsigned steps_left;
-    uint64_t full_until_ms; /* no space before, while there are faults */
+    uint64_t full_until_ms; /* the disk is full until then or until the faults stop */
     bool full_for_good;
     bool flipped;
     struct sim_file *flip_file;
@@ -99,79 +104,92 @@ struct sim_files {
     uint8_t flip_bit;
 };
 
-/* Empty files, with that chance. */
+/* Initializes an empty disk whose random generator starts at `random`. */
 void sim_disk_init(struct sim *sim, struct sim_files *files, uint64_t random);
-/* Of a zeroed one nothing is done. */
+/* Frees all files. Does nothing for a zeroed struct. */
 void sim_disk_deinit(struct sim_files *files);
-/* All handles are closed. Without `machine` what was written stays; else only what was synced, and
- * some of the rest. */
+/* Simulates a crash; all files must be closed. A process crash keeps all written data. A `machine`
+ * crash keeps the synced data and a random part of the rest. */
 void sim_disk_crash(struct sim *sim, size_t node, struct sim_files *files, bool machine);
-/* Turns one bit around, in what was synced before the last sync of its file. False: nothing was. */
+/* Flips one bit in a log file, before the file's last synced write. Returns false if it finds no
+ * such data or a bit is already flipped. */
 bool sim_disk_flip(struct sim *sim, size_t node);
-/* The damage is undone, or forgotten because nobody minds it. */
+/* Forgets the flipped bit, and restores it first if `undo` is set. */
 void sim_disk_unflip(struct sim *sim, size_t node, bool undo);
 
 /* --- the log --- */
 
-/* Opens the log and makes `state` of it. Holds it against the model, whose writes under way are
- * then done or lost. False: it refuses to start, as it may after damage. */
+/* Opens the log, fills in `state` and compares it with the model. This determines which of the
+ * model's pending writes survived. Returns false if the server cannot start because its log is
+ * corrupt or its disk is full. */
 bool sim_wal_open(struct sim *sim, size_t node, struct raft_state *state);
+/* Queues the update's write in the server's real log. */
 void sim_wal_write(struct sim *sim, size_t node, const struct raft_update *update);
-/* What the writer's thread would do. */
+/* Does the writer thread's work and reports durable writes to the core. */
 void sim_wal_work(struct sim *sim, size_t node);
+/* Crashes the log and the snapshot writer, possibly in the middle of a write. A `machine` crash
+ * also wipes the store. */
 void sim_wal_crash(struct sim *sim, size_t node, bool machine);
+/* Trims the real log below `index`. */
 void sim_wal_trim(struct sim *sim, size_t node, raft_index index);
-/* The payload of an entry, from the log: held against what was proposed. */
+/* Checks that an entry in the real log equals what was proposed. */
 void sim_wal_verify(struct sim *sim, size_t node, raft_index index);
-/* Reads an entry that must be there. */
+/* Reads an entry that must exist. The payload is valid until the next call to the log. */
 struct raft_entry sim_wal_entry(struct sim *sim, size_t node, raft_index index);
+/* Frees the server's log without writing anything. */
 void sim_wal_close(struct sim *sim, size_t node);
 
 /* --- snapshots --- */
 
-/* At a start, from the folder: the newest one must be whole, and no older than the model's. */
+/* Opens the snapshot directory at startup. Checks that the newest snapshot is intact and at least
+ * as new as the model's. */
 void sim_snapshot_open(struct sim *sim, size_t node);
+/* Closes the snapshot directory and frees any unfinished snapshot writer. */
 void sim_snapshot_close(struct sim *sim, size_t node);
-/* The process dies: a worker that writes one may come as far as anywhere. */
+/* Simulates a crash, which may interrupt a snapshot write at any point. */
 void sim_snapshot_crash(struct sim *sim, size_t node, bool machine);
-/* Begins one of the applied state. False: one is being written. */
+/* Begins a snapshot of the applied state. Returns false if one is already being written. */
 bool sim_snapshot_begin(struct sim *sim, size_t node,
                         const struct raft_configuration *configuration);
-/* Writes it. False: that failed, as it may when the disk is full or a sync fails. */
+/* Writes the snapshot that was begun. Returns false if the disk is full or a sync fails. */
 bool sim_snapshot_write(struct sim *sim, size_t node);
 enum sim_receive {
-    SIM_RECEIVE_PART = 1, /* it breaks off */
+    SIM_RECEIVE_PART = 1, /* the transfer is interrupted */
     SIM_RECEIVE_WHOLE,
-    SIM_RECEIVE_CRASH, /* the process dies before it is done; the caller lets it */
+    SIM_RECEIVE_CRASH, /* the process dies during the transfer; the caller simulates the crash */
 };
-/* Receives one from another server. False: it is not there. */
+/* Receives the snapshot at `index` from another server. Returns true if it was stored
+ * completely. */
 bool sim_snapshot_receive(struct sim *sim, size_t node, raft_index index, enum sim_receive how);
+/* Returns the record of the snapshot at `index`, which must exist. The result is valid until the
+ * next sim_snapshot_begin. */
 const struct sim_snapshot *sim_snapshot_find(const struct sim *sim, raft_index index);
-/* Replaces the store's content by it. */
+/* Replaces the contents of the store with the snapshot at `index`. */
 void sim_snapshot_load(struct sim *sim, size_t node, raft_index index);
 
-/* --- space --- */
+/* --- disk space --- */
 
-/* Whether the disk has none. */
+/* Returns true if the disk is currently full. */
 bool sim_disk_is_full(const struct sim_files *files);
-/* A leader whose log has no space hands over. */
+/* Starts a leadership transfer if `node` is the leader and its log reports a full disk. */
 void sim_space_turn(struct sim *sim, size_t node);
-/* Fills the leader's disk after all faults; the others must go on. */
+/* Fills the leader's disk after the fault phase, and checks that the other servers make
+ * progress. */
 void sim_space_demand(struct sim *sim);
 
 /* --- servers --- */
 
 struct sim_server {
     struct wal *wal;
-    uint64_t wal_durable; /* the last sequence that the log reported */
+    uint64_t wal_durable; /* last sequence that the log reported durable */
     bool wal_failed;
-    bool wal_full;         /* the log says that there is no space */
-    uint64_t hand_over_ms; /* when to hand over again because of that */
-    uint64_t wal_mark_ms;  /* when it is to be looked after, if nothing is written till then */
+    bool wal_full;         /* the log has reported a full disk */
+    uint64_t hand_over_ms; /* earliest time for the next transfer due to a full disk */
+    uint64_t wal_mark_ms;  /* when the idle log next needs wal_step */
     struct snapshot_dir *snapshots;
-    struct snapshot_writer *snapshot_writer; /* NULL: none is being written */
-    struct store *store;                     /* the process's, used again in the next run */
-    uint64_t store_life;                     /* rises when the store goes back to what it was */
+    struct snapshot_writer *snapshot_writer; /* NULL unless a snapshot is being written */
+    struct store *store;                     /* owned by the process and reused in the next run */
+    uint64_t store_life;                     /* increases whenever the store is wiped */
     raft_index applied;
     raft_term applied_term;
     bool apply_scheduled;
@@ -183,25 +201,25 @@ struct sim_server {
     bool in_turn;
 };
 
-/* A command in the log, by its value. */
+/* A command. Commands are identified by a unique number, their value. */
 struct sim_command {
-    char *bytes; /* with the value before it, as in the log */
+    char *bytes; /* the log payload: the value followed by the command */
     size_t size;
-    uint64_t op;          /* 0: none */
-    uint64_t proposed_ms; /* 0: it never was */
-    size_t session;       /* create and destroy: which; 0: none */
-    bool by_ttl;          /* the end of a session, by its timer */
-    uint64_t renewed_ms;  /* then: its last acknowledged renewal */
-    bool applied;         /* by anyone */
+    uint64_t op;          /* the client operation, or 0 */
+    uint64_t proposed_ms; /* 0 if it was never proposed */
+    size_t session;       /* the session that the command refers to, or 0 */
+    bool by_ttl;          /* the command ends a session because its TTL expired */
+    uint64_t renewed_ms;  /* if by_ttl, the session's last acknowledged renewal */
+    bool applied;         /* some server has applied the command */
 };
 
-/* One that any server has: equal states give equal files. */
+/* A snapshot that some server has taken. Equal states produce identical files. */
 struct sim_snapshot {
     raft_index index;
     raft_term term;
     struct raft_configuration configuration;
-    struct snapshot_meta meta; /* of the file, once one was written; */
-    struct buffer image;       /* and its bytes */
+    struct snapshot_meta meta; /* set once the file has been written */
+    struct buffer image;       /* the file's contents */
 };
 
 /* --- clients --- */
@@ -217,153 +235,171 @@ enum sim_op_kind {
     SIM_OP_DESTROY,
     SIM_OP_LOCK,
     SIM_OP_UNLOCK,
-    SIM_OP_CHECK, /* registers the node's check, in a new state */
+    SIM_OP_CHECK, /* registers the node's check with a random status */
 };
 
 enum sim_mode { SIM_DEFAULT = 1, SIM_CONSISTENT, SIM_STALE };
 
 struct sim_op {
     enum sim_op_kind kind;
-    enum sim_mode mode; /* reads */
-    bool open;          /* the client waits for it */
-    bool unknown;       /* it has given up */
+    enum sim_mode mode; /* consistency mode of a read */
+    bool open;          /* the client is waiting for the result */
+    bool unknown;       /* the client gave up, so the outcome is unknown */
     size_t client;
-    size_t node;   /* the server that was asked */
-    uint64_t life; /* its life then */
+    size_t node;   /* the server that received the request */
+    uint64_t life; /* that server's sim_node.life at the time */
     size_t key;
-    uint64_t value;    /* of the command */
-    uint64_t expected; /* cas */
+    uint64_t value;    /* identifies the command */
+    uint64_t expected; /* the index that a CAS expects */
     size_t session;
     size_t linear;
     uint64_t started_ms;
-    uint64_t arrived_ms;   /* renewals: at the leader */
-    raft_index wait_index; /* != 0: answered when this is applied */
+    uint64_t arrived_ms;   /* when a renewal reached the leader */
+    raft_index wait_index; /* if not 0, respond once this index is applied */
     bool found;
-    bool txn;      /* cas: within a transaction */
-    bool critical; /* check: what it is said to be */
+    bool txn;      /* send the CAS inside a transaction */
+    bool critical; /* the status that SIM_OP_CHECK registers */
     size_t
-        touch_node; /* renewals: 1 + the leader that waits to have applied touch_index; 0: none */
+        touch_node; /* For a renewal, 1 + the leader that is waiting to apply touch_index, or 0. */
     raft_index touch_index;
 };
 
 struct sim_client {
-    uint64_t op; /* 0: it does nothing just now */
-    size_t node; /* its server */
+    uint64_t op; /* the current operation, or 0 */
+    size_t node; /* the server that the client uses */
     bool locker;
-    size_t session;      /* 0: none */
+    size_t session;      /* the client's session, or 0 */
     uint64_t renewed_ms; /* when the last acknowledged renewal was sent */
     uint64_t renew_next_ms;
     bool holds[SIM_LOCKS];
-    bool refused; /* its last session: the node or its check must be registered first */
-    uint64_t seen_index[SIM_KEYS]; /* ModifyIndex, for cas */
+    bool refused; /* session creation failed, so the node or check must be registered */
+    uint64_t seen_index[SIM_KEYS]; /* last ModifyIndex seen, for CAS */
     raft_index seen_applied[SIM_NODES_MAX];
-    uint64_t seen_life[SIM_NODES_MAX]; /* the store's */
+    uint64_t seen_life[SIM_NODES_MAX]; /* each server's store_life when seen_applied was recorded */
 };
 
 struct sim_session {
     struct uuid id;
     uint64_t ttl_ms;
     uint64_t lock_delay_ms;
-    bool checked;        /* depends on the node's check */
-    uint64_t renewed_ms; /* arrival of the last acknowledged renewal at its leader; creation */
+    bool checked; /* the session depends on the node's check */
+    /* creation time, or when the last acknowledged renewal reached the leader */
+    uint64_t renewed_ms;
     bool created;
     bool ended;
 };
 
-/* A lock, as the committed log has it. */
+/* The state of a lock according to the committed log. */
 struct sim_lock {
-    size_t holder;    /* 0: none */
-    uint64_t free_ms; /* not before this may it be granted */
+    size_t holder;    /* the holding session, or 0 */
+    uint64_t free_ms; /* earliest time at which the lock may be granted */
 };
 
 struct sim_full {
-    struct sim_files files[SIM_NODES_MAX];          /* of the log; */
-    struct sim_files snapshot_files[SIM_NODES_MAX]; /* snapshots are in a folder of their own */
+    struct sim_files files[SIM_NODES_MAX];          /* each server's log directory */
+    struct sim_files snapshot_files[SIM_NODES_MAX]; /* each server's snapshot directory */
     struct sim_server servers[SIM_NODES_MAX];
     struct sim_command *commands;
     size_t command_count;
     size_t command_capacity;
-    uint64_t *checksums; /* by index: of the state; 0: not known */
+    uint64_t *checksums; /* state checksum at each log index; 0 if unknown */
     size_t checksum_capacity;
-    uint64_t *results; /* by index: of what applying gave; 0: not known */
+    uint64_t *results; /* hash of the command result at each log index; 0 if unknown */
     size_t result_capacity;
     struct sim_snapshot *snapshots;
     size_t snapshot_count;
     size_t snapshot_capacity;
-    struct sim_op *ops; /* 0 is none */
+    struct sim_op *ops; /* element 0 is unused */
     size_t op_count;
     size_t op_capacity;
     struct sim_client clients[SIM_CLIENTS_MAX];
-    struct sim_session *sessions; /* 0 is none */
+    struct sim_session *sessions; /* element 0 is unused */
     size_t session_count;
     size_t session_capacity;
     struct sim_lock locks[SIM_LOCKS];
     struct sim_linear *history;
-    raft_index judged; /* entries up to here were applied by anyone */
-    bool quiet;        /* clients begin nothing new, */
-    size_t looked;     /* but one reads all keys once more, */
-    bool locking;      /* and, from here on, */
-    size_t locked;     /* takes all locks */
+    raft_index judged; /* highest index that any server has applied */
+    bool quiet;        /* final phase: only client 0 starts new operations */
+    size_t looked;     /* number of keys that client 0 has read in the final phase */
+    bool locking;      /* client 0 now acquires every lock */
+    size_t locked;     /* number of locks that it has acquired */
 };
 
+/* Allocates sim->full, which sim_full_free releases. */
 void sim_full_new(struct sim *sim);
+/* Frees sim->full and sets it to NULL. The stores stay open for the next run. */
 void sim_full_free(struct sim *sim);
 
 /* --- sim_state.c --- */
 
-/* A store whose files have no names, so that nothing is left of it. */
+/* Opens a new store and unlinks its files, so that nothing remains after the process exits. */
 struct store *sim_store_make(struct sim *sim);
 
-/* Before the first start, or after the machine's crash: an empty one. */
+/* Empties the server's store, before its first start or after a machine crash. */
 void sim_state_wipe(struct sim *sim, size_t node);
-/* At a start: from the newest snapshot, if the store needs it. */
+/* Prepares the store at startup, loading the newest snapshot if the log alone is not enough. */
 void sim_state_open(struct sim *sim, size_t node, const struct raft_state *state);
-/* Applies what may be applied, now or a little later. */
+/* Schedules sim_state_apply after a random delay if there are entries to apply. */
 void sim_state_apply_soon(struct sim *sim, size_t node);
+/* Applies all entries that the core has released, and responds to waiting clients. */
 void sim_state_apply(struct sim *sim, size_t node);
-/* The store's content was replaced. */
+/* Checks the state and responds to waiting clients after a snapshot was loaded. */
 void sim_state_replaced(struct sim *sim, size_t node);
-/* Reads a key. */
+/* Reads a key from the server's store. Returns false if it does not exist. */
 bool sim_state_get(struct sim *sim, size_t node, const char *key, uint64_t *value,
                    uint64_t *modify_index);
+/* Returns true if the session exists in the server's store. */
 bool sim_state_session(struct sim *sim, size_t node, size_t session);
 
 /* --- sim_session.c --- */
 
-/* After each step of a core, and each apply. */
+/* Runs the leader's session timers. Call it after each Raft step and after applying entries. */
 void sim_session_turn(struct sim *sim, size_t node);
+/* Starts the timer of a new session if this server is running the timers. */
 void sim_session_created(struct sim *sim, size_t node, const struct session *session);
+/* Removes the timer of a session that has ended. */
 void sim_session_ended(struct sim *sim, size_t node, const struct uuid *id);
-/* Its time was over, and its end is on its way into the log. */
+/* Returns true if the operation's session has expired and its end is proposed but not applied. */
 bool sim_session_is_ending(struct sim *sim, size_t node, uint64_t op_number);
-/* On the leader, when a read would be answered. False: there is none. */
+/* Renews the operation's session on the leader, which must be ready to serve reads. Returns false
+ * if the session does not exist. */
 bool sim_session_touch(struct sim *sim, size_t node, uint64_t op);
-/* By the server's clock: when a timer is due. */
+/* Returns when the next session timer expires, on the server's clock. */
 uint64_t sim_session_deadline(const struct sim *sim, size_t node);
+/* Returns the position in sim_full.sessions that is encoded in a session id. */
 size_t sim_session_of(const struct uuid *id);
 
 /* --- sim_server.c --- */
 
+/* Stores a copy of an encoded command for operation `op` (0 if none). Returns its value. */
 uint64_t sim_command_add(struct sim *sim, const struct buffer *bytes, uint64_t op);
-/* On the leader. False: it takes nothing. */
+/* Proposes a command at the leader `node`. Returns false if the core rejects it. */
 bool sim_server_propose(struct sim *sim, size_t node, uint64_t value);
+/* Handles a client's request at `node`, forwarding it to the leader if necessary. */
 void sim_server_request(struct sim *sim, size_t node, uint64_t op);
+/* Handles a write that another server forwarded. */
 void sim_server_remote_write(struct sim *sim, const struct sim_event *event);
+/* Handles a read or renewal that another server forwarded. */
 void sim_server_remote_read(struct sim *sim, const struct sim_event *event);
+/* Handles the leader's response to a read or renewal. */
 void sim_server_remote_answer(struct sim *sim, const struct sim_event *event);
-/* The core has answered a read. */
+/* Continues a client's read or renewal after the core has completed its read request. */
 void sim_server_read(struct sim *sim, size_t node, const struct sim_read *asked,
                      const struct raft_read *read);
-/* Something was applied: who waited for that? */
+/* Continues the operations that were waiting for the entries just applied. */
 void sim_server_applied(struct sim *sim, size_t node);
+/* Ends the operations of the crashed server's clients with an unknown outcome. */
 void sim_server_crashed(struct sim *sim, size_t node);
 
 /* --- sim_client.c --- */
 
+/* Assigns each client a server and schedules its first operation. */
 void sim_client_init(struct sim *sim);
+/* Starts the client's next operation, unless one is in progress. */
 void sim_client_next(struct sim *sim, size_t client);
+/* Ends the operation with an unknown outcome if it is still open. */
 void sim_client_timeout(struct sim *sim, uint64_t op);
-/* `failed`: it had no effect, for sure. `unknown`: nobody can tell. */
+/* FAILED means that the operation had no effect. UNKNOWN means that it may have had one. */
 enum sim_outcome { SIM_OUTCOME_DONE = 1, SIM_OUTCOME_FAILED, SIM_OUTCOME_UNKNOWN };
 struct sim_answer {
     bool ok;
@@ -371,28 +407,35 @@ struct sim_answer {
     uint64_t value;
     uint64_t index;
 };
+/* Completes an open operation and schedules the client's next one. `answer` may be NULL unless the
+ * outcome is DONE. */
 void sim_client_done(struct sim *sim, uint64_t op, enum sim_outcome outcome,
                      const struct sim_answer *answer);
-/* The names of the keys. */
+/* Writes the name of key number `key` to `out`. */
 void sim_key(size_t key, char out[16]);
+/* Writes the key name of lock number `lock` to `out`. */
 void sim_lock_key(size_t lock, char out[16]);
 
 /* --- sim_filler.c --- */
 
+/* Proposes a random background write if `node` is a leader that accepts writes. */
 void sim_filler_propose(struct sim *sim, size_t node);
 
 /* --- sim_judge.c --- */
 
-/* Anyone's first application of a command, inside its transaction. */
+/* Checks the lock and session rules when a command is applied for the first time on any server.
+ * Runs inside the transaction that applies it. */
 void sim_judge_applied(struct sim *sim, struct store_txn *txn, raft_index index, uint64_t value,
                        const struct command_result *result);
+/* Checks that all servers get the same result for the command at `index`. */
 void sim_judge_result(struct sim *sim, size_t node, raft_index index,
                       const struct command_result *result);
+/* Checks that all servers have the same state at this server's applied index. */
 void sim_judge_state(struct sim *sim, size_t node);
-/* A client was told that it has the lock. */
+/* Checks mutual exclusion when `client` learns that it has acquired `lock`. */
 void sim_judge_granted(struct sim *sim, size_t client, size_t lock);
-/* The faults are over, and all clients are quiet for longer than any session lives: sessions have
- * ended, stores agree, histories make sense. */
+/* Runs the final checks, after the clients have been idle for longer than any TTL. All sessions
+ * must have ended, all members must be up to date, and the history must be linearizable. */
 void sim_judge_end(struct sim *sim);
 
 #endif

@@ -1,6 +1,6 @@
-/* What clients may rely on: locks exclude each other, also for the lock-delay; sessions live at
- * least as long as they were promised to, and no longer than they may; all servers have the same
- * state at the same index; and the histories of all keys have an order that explains them. */
+/* Checks the guarantees that clients rely on. Locks are mutually exclusive and respect lock-delay.
+ * Sessions expire neither too early nor too late. All servers have the same state at the same
+ * index. The history of every key is linearizable. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -10,8 +10,8 @@
 #include "session/session.h"
 #include "tests/sim/sim_full.h"
 
-/* Clocks run up to 6.7 % fast or slow, and jump by less than a sixteenth of an election time-out
- * in three of them. */
+/* Returns the shortest simulator time that a server's clock can measure as `ms`. Clocks drift by up
+ * to 6.7%, and jump by less than election_ms / 16 at most once per 3 * election_ms. */
 static uint64_t judge_at_least(const struct sim *sim, uint64_t ms)
 {
     const uint64_t slack_ms = ms / 8 + sim->parameters.election_ms / 16 + 2;
@@ -67,7 +67,7 @@ void sim_judge_state(struct sim *sim, size_t node)
     *known = checksum;
 }
 
-/* --- locks and sessions, as the log has them --- */
+/* --- locks and sessions in the committed log --- */
 
 static size_t judge_holder(struct sim *sim, struct store_txn *txn, size_t lock)
 {
@@ -125,7 +125,7 @@ static void judge_session_end(struct sim *sim, const struct sim_command *command
     session->ended = true;
 }
 
-/* A critical check has ended all sessions that depend on it. */
+/* Checks that a critical check has ended all sessions that depend on it. */
 static void judge_check(struct sim *sim, struct store_txn *txn)
 {
     for (size_t i = 1; i < sim->full->session_count; i++) {
@@ -164,8 +164,9 @@ void sim_judge_applied(struct sim *sim, struct store_txn *txn, raft_index index,
     }
 }
 
-/* Whoever renewed in time holds what it was granted, as far as it can know: unless its session
- * hangs on a check, nobody else may be told the same. */
+/* A client that renewed its session within the TTL may assume that it still holds its lock, so no
+ * other client may be granted that lock. Sessions that depend on a check are exempt, because they
+ * can end at any time. */
 void sim_judge_granted(struct sim *sim, size_t client, size_t lock)
 {
     const struct sim_full *full = sim->full;
@@ -181,7 +182,7 @@ void sim_judge_granted(struct sim *sim, size_t client, size_t lock)
     }
 }
 
-/* --- the end --- */
+/* --- final checks --- */
 
 static size_t judge_leader(const struct sim *sim)
 {
@@ -219,7 +220,7 @@ static void judge_members(struct sim *sim, size_t leader)
     }
 }
 
-/* What never came into the state had no effect: the search need not try it. */
+/* Drops the operations with an unknown outcome that were never applied, to shorten the search. */
 static void judge_drop(struct sim *sim)
 {
     struct sim_full *full = sim->full;

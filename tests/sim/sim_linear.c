@@ -1,12 +1,13 @@
-/* The search for an order: see sim_linear.h. Depth first over pairs of (operations already put in
- * order, state of the key), each visited once. What keeps it small on the histories of a simulator:
- *  - an answer that changes nothing (reads, refused conditions) is put in order as soon as it fits,
- *    without trying to delay it: taking it out of its later place in a valid order and putting it
- *    here leaves a valid order;
- *  - of operations of unknown outcome that have the same effect only the earliest is tried;
- *  - what comes next after one of unknown outcome is something that depends on it: past all else it
- *    can be moved, and if an unconditional write or delete comes next, it need not have happened;
- *  - writes know their index where any read tells it, so that most of their order is given. */
+/* Implements the linearizability search described in sim_linear.h. It is a depth-first search over
+ * pairs of (set of ordered operations, state of the key), and visits each pair once. Four
+ * optimizations keep it small:
+ *
+ * - An operation that changes nothing (a read or a failed condition) is ordered as soon as it fits.
+ *   Moving it earlier never invalidates an order.
+ * - Among open operations with the same effect, only the earliest is tried.
+ * - An open operation must be followed by an operation that depends on it. Otherwise it could be
+ *   moved later, or omitted if an unconditional write or delete follows.
+ * - Writes learn their index from reads, which fixes most of their order. */
 
 #include "tests/sim/sim_linear.h"
 
@@ -23,20 +24,20 @@ enum {
 
 static const uint64_t LINEAR_OPEN = UINT64_MAX;
 
-/* Open operations of one group differ in nothing but their beginning. */
+/* Open operations in the same group are interchangeable except for their start time. */
 enum linear_group { LINEAR_ALONE = 0, LINEAR_OPEN_DELETE, LINEAR_OPEN_UNSEEN, LINEAR_GROUPS };
 
 struct linear_operation {
     struct sim_linear_call call;
     struct sim_linear_answer answer;
     uint64_t start;
-    uint64_t end; /* LINEAR_OPEN: not answered */
+    uint64_t end; /* LINEAR_OPEN if there is no response */
     bool dropped;
-    enum linear_group group; /* while its key is judged */
+    enum linear_group group; /* set while the operation's key is being checked */
 };
 
 struct sim_linear {
-    struct linear_operation *operations; /* in the order of their calls */
+    struct linear_operation *operations; /* in call order */
     size_t count;
     size_t capacity;
     uint64_t moment;
@@ -103,7 +104,7 @@ static bool linear_is_open(const struct linear_operation *operation)
     return operation->end == LINEAR_OPEN;
 }
 
-/* Whether its answer says that its condition did not hold. */
+/* Returns true if the response says that the operation's condition failed. */
 static bool linear_is_refused(const struct linear_operation *operation)
 {
     switch (operation->call.kind) {
@@ -135,11 +136,11 @@ static bool linear_writes(const struct linear_operation *operation)
     return false;
 }
 
-/* --- what is known of a key's operations before the search --- */
+/* --- preprocessing a key's operations --- */
 
-/* The operations on one key that matter, in the order of their calls. */
+/* The relevant operations on one key, in call order. */
 struct linear_key {
-    struct linear_operation *operations; /* copies */
+    struct linear_operation *operations; /* copies of the history's operations */
     size_t count;
 };
 
@@ -156,7 +157,7 @@ static size_t linear_writers_of(const struct linear_key *key, uint64_t value, si
     return writers;
 }
 
-/* Writes whose index was not told learn it from a read of their value, if it is theirs alone. */
+/* Infers a write's unknown index from a read of its value, if no other write has that value. */
 static void linear_learn_indexes(struct linear_key *key)
 {
     for (size_t i = 0; i < key->count; i++) {
@@ -182,7 +183,7 @@ static bool linear_index_known(const struct linear_key *key, uint64_t index)
     return false;
 }
 
-/* Whether some answer speaks of this write's value, or of its index. */
+/* Returns true if the write's index is known or another operation refers to its value. */
 static bool linear_is_seen(const struct linear_key *key, const struct linear_operation *write)
 {
     if (write->answer.index != 0) {
@@ -201,8 +202,8 @@ static bool linear_is_seen(const struct linear_key *key, const struct linear_ope
     return false;
 }
 
-/* Whether a write that nobody has seen may still explain an answer: it may be what made a condition
- * fail, or what gave the key an index that a client knows and that is no other write's. */
+/* Returns true if a write that no client observed could still explain a response. It could have
+ * made a condition fail, or have produced an expected index that no other write accounts for. */
 static bool linear_unseen_matters(const struct linear_key *key)
 {
     for (size_t i = 0; i < key->count; i++) {
@@ -217,7 +218,8 @@ static bool linear_unseen_matters(const struct linear_key *key)
     return false;
 }
 
-/* Drops open operations that explain nothing, and marks those that are alike. */
+/* Drops the open operations that cannot explain any response, and groups the interchangeable
+ * ones. */
 static void linear_prepare(struct linear_key *key)
 {
     linear_learn_indexes(key);
@@ -257,17 +259,17 @@ static void linear_prepare(struct linear_key *key)
     key->count = kept;
 }
 
-/* --- the key, as a sequential object --- */
+/* --- the sequential model of a key --- */
 
 struct linear_state {
     uint64_t present;
     uint64_t value;
-    uint64_t index; /* 0: not known */
-    uint64_t floor; /* highest index known so far: later changes have higher ones */
-    uint64_t open;  /* 1: the last operation is one of unknown outcome, and nothing rests on it */
+    uint64_t index; /* 0 if unknown */
+    uint64_t floor; /* highest index known so far; later changes must exceed it */
+    uint64_t open;  /* 1 if the last ordered operation is open and nothing depends on it yet */
 };
 
-/* Whether the key may have this index; one that is not known may be any that is not too low. */
+/* Returns true if the key could have `index`. An unknown index can be any value above `floor`. */
 static bool linear_may_have_index(const struct linear_state *state, uint64_t index)
 {
     if (state->present == 0) {
@@ -357,8 +359,8 @@ static bool linear_delete_cas(const struct linear_operation *operation,
     return state->present == 0 || linear_may_have_index(state, operation->call.expected);
 }
 
-/* Whether the operation can have happened in `state`, and what is after it. Open ones: whether it
- * can have had an effect. */
+/* Returns true if the operation could have happened in `state`, and stores the resulting state in
+ * `*after`. An open operation must also have an effect. */
 static bool linear_apply(const struct linear_operation *operation, const struct linear_state *state,
                          struct linear_state *after)
 {
@@ -382,7 +384,8 @@ static bool linear_apply(const struct linear_operation *operation, const struct 
 
 /* --- the search --- */
 
-/* A node is its state's words and then one bit per operation: taken or not. */
+/* A search node consists of a struct linear_state followed by one bit per operation, which is set
+ * once the operation is ordered. */
 enum { STATE_WORDS = sizeof(struct linear_state) / sizeof(uint64_t) };
 
 struct linear_search {
@@ -393,12 +396,12 @@ struct linear_search {
     size_t node_count;
     size_t node_capacity;
     size_t nodes_max;
-    size_t *stack; /* numbers of nodes that wait; has the nodes' capacity */
+    size_t *stack; /* nodes still to expand; has node_capacity elements */
     size_t stack_count;
-    size_t *table; /* open hashing: number of a node plus one */
+    size_t *table; /* open-addressing hash table of node numbers plus one */
     size_t table_capacity;
-    uint64_t *scratch; /* one node */
-    bool exhausted;    /* out of nodes or memory */
+    uint64_t *scratch; /* space for one node */
+    bool exhausted;    /* the search ran out of nodes or memory */
 };
 
 static size_t *linear_slot(const struct linear_search *search, const uint64_t *node)
@@ -418,7 +421,7 @@ static size_t *linear_slot(const struct linear_search *search, const uint64_t *n
     return &search->table[slot];
 }
 
-/* Makes room for one more node. False: there is none. */
+/* Makes space for one more node. Returns false if it cannot. */
 static bool linear_grow(struct linear_search *search)
 {
     if (search->node_count < search->node_capacity) {
@@ -453,7 +456,7 @@ static bool linear_grow(struct linear_search *search)
     return true;
 }
 
-/* Adds the scratch node to those that wait, unless it was there before. */
+/* Pushes the scratch node onto the stack, unless it has been visited. */
 static void linear_push(struct linear_search *search)
 {
     if (search->node_count == search->nodes_max || !linear_grow(search)) {
@@ -493,8 +496,9 @@ static bool linear_is_unconditional(const struct linear_operation *operation)
     return operation->call.kind == SIM_LINEAR_WRITE || operation->call.kind == SIM_LINEAR_DELETE;
 }
 
-/* First the operations that change nothing, in place; then one new node for each that may come
- * next. Open operations wait longest: most of them are not needed. */
+/* Orders all operations that change nothing, directly in `node`, and then pushes a new node for
+ * each operation that could come next. Open operations are pushed first and thus explored last,
+ * because most of them are not needed. */
 static void linear_expand(struct linear_search *search, uint64_t *node)
 {
     const struct linear_key *key = search->key;
@@ -510,7 +514,7 @@ static void linear_expand(struct linear_search *search, uint64_t *node)
     while (again) {
         again = false;
         first_end = LINEAR_OPEN;
-        /* Whatever began after the first end among those not taken cannot come next. */
+        /* An operation cannot come next if it started after another unordered one ended. */
         for (count = 0; count < key->count && key->operations[count].start < first_end; count++) {
             const struct linear_operation *operation = &key->operations[count];
             if (linear_taken(node, count)) {
@@ -566,10 +570,10 @@ static enum sim_linear_verdict linear_search_run(struct linear_search *search)
         free(node);
         return SIM_LINEAR_UNDECIDED;
     }
-    linear_push(search); /* Absent, nothing taken. */
+    linear_push(search); /* Start with an absent key and no ordered operations. */
     while (search->stack_count > 0 && verdict == SIM_LINEAR_NO) {
         const size_t number = search->stack[--search->stack_count];
-        /* A copy: nodes move when more are added, and this one is not to change in its place. */
+        /* Work on a copy, because the array may move and the stored node is a hash key. */
         memcpy(node, search->nodes + number * search->node_words,
                search->node_words * sizeof(*node));
         linear_expand(search, node);
@@ -649,7 +653,7 @@ struct sim_linear_result sim_linear_check(const struct sim_linear *history, size
     return result;
 }
 
-/* --- for people --- */
+/* --- printing --- */
 
 static void linear_print_answer(const struct linear_operation *operation, FILE *out)
 {

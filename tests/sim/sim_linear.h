@@ -1,24 +1,22 @@
 #ifndef TESTS_SIM_SIM_LINEAR_H
 #define TESTS_SIM_SIM_LINEAR_H
 
-/* Whether a history of operations on keys is linearizable: whether there is an order of them, each
- * between its call and its return, that explains all answers. Wing and Gong's search with Lowe's
- * memory of visited states ("Testing for linearizability", 2017), key by key, since histories of
- * different keys can be judged apart.
+/* Checks whether a history of key operations is linearizable, that is, whether each operation can
+ * be assigned a moment between its call and its return such that all responses are explained. It
+ * uses Wing and Gong's search with Lowe's cache of visited states ("Testing for linearizability",
+ * 2017), and checks each key separately.
  *
- * How a history is written down: sim_linear_call() when a client sends, then once
- * sim_linear_return() with the answer, or sim_linear_drop() when the answer says that nothing has
- * happened (refused before it was proposed), or neither: then the outcome is unknown, and the
- * operation may take effect at any later moment or never. The order of these calls is the real
- * time, so make them in the order in which things happen. An attempt that a client repeats is an
- * operation of its own.
+ * To record a history, call sim_linear_call() when a client sends a request. Then call
+ * sim_linear_return() with the response, or sim_linear_drop() if the request certainly had no
+ * effect. If neither is called, the operation stays open: it may take effect at any later time or
+ * never. The order of these calls defines real time. Record each retry as a new operation.
  *
- * A key is absent, or has a value and the index that its last change gave it (ModifyIndex). Give
- * every write of a key a value of its own: it is by values that reads tell writes apart, and writes
- * whose index the client was not told learn it from the reads of their value. What does not fit
- * into the operations below: a lock that is granted is a write (acquire, release), one that is
- * refused is dropped; an expired session's hold on a key is a write or delete by nobody, called
- * where it may earliest happen, and left open. */
+ * A key is either absent or has a value and a ModifyIndex. Every write to a key must use a unique
+ * value, because the checker matches reads to writes by value. That is also how it infers an index
+ * that the writer did not learn.
+ *
+ * Record a granted lock acquisition or release as a write, and drop a refused one. Record a
+ * session's expiry as an open write or delete, called at the earliest time that it could happen. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -28,62 +26,64 @@
 enum sim_linear_kind {
     SIM_LINEAR_READ = 1,
     SIM_LINEAR_WRITE,
-    SIM_LINEAR_CAS_INDEX,  /* write if the key has index `expected`; 0: if it is absent */
+    SIM_LINEAR_CAS_INDEX,  /* write if the key has index `expected`; 0 means absent */
     SIM_LINEAR_CAS_VALUE,  /* write if the key has value `expected` */
-    SIM_LINEAR_DELETE,     /* also of an absent key */
-    SIM_LINEAR_DELETE_CAS, /* delete if the key has index `expected`; done, too, if it is absent */
+    SIM_LINEAR_DELETE,     /* also succeeds if the key is absent */
+    SIM_LINEAR_DELETE_CAS, /* delete if the key has index `expected` or is absent */
 };
 
-/* What is called. `value`: writes and cas: what is written. */
+/* A request. `value` is the value that a write or CAS stores. */
 struct sim_linear_call {
     enum sim_linear_kind kind;
     uint64_t key;
-    uint64_t client; /* for the report alone */
+    uint64_t client; /* used only for printing */
     uint64_t value;
     uint64_t expected;
 };
 
-/* What was answered. */
+/* A response. */
 struct sim_linear_answer {
-    bool found;     /* read */
-    uint64_t value; /* read, if found */
-    uint64_t index; /* read: the key's index; writes that were done: the index that they gave the
-                     * key; 0: not told */
-    bool done;      /* cas and delete_cas: whether the condition held; ignored for others */
+    bool found;     /* for a read, whether the key exists */
+    uint64_t value; /* for a read, the value that was found */
+    /* The key's index as returned by a read or set by a successful write; 0 if not reported. */
+    uint64_t index;
+    bool done; /* for conditional operations, whether the condition held */
 };
 
 enum sim_linear_verdict {
     SIM_LINEAR_YES = 1,
     SIM_LINEAR_NO,
-    SIM_LINEAR_UNDECIDED, /* not within that many states */
+    SIM_LINEAR_UNDECIDED, /* the search ran out of states or memory */
 };
 
 struct sim_linear_result {
     enum sim_linear_verdict verdict;
-    uint64_t key;    /* of what was not YES */
-    uint64_t states; /* visited, over all keys */
+    uint64_t key;    /* the key concerned, unless the result is YES */
+    uint64_t states; /* total states visited for all keys */
 };
 
-struct sim_linear; /* a history */
+struct sim_linear; /* a history of operations */
 
-/* Returns owned, NULL when out of memory; free with sim_linear_free (NULL is fine). */
+/* Returns an empty history, or NULL if memory runs out. Free it with sim_linear_free. */
 struct sim_linear *sim_linear_new(void);
+/* Frees a history. Accepts NULL. */
 void sim_linear_free(struct sim_linear *history);
 
-/* Returns the operation's number for the two below; SIZE_MAX when out of memory. */
+/* Records a request. Returns the operation's number, or SIZE_MAX if memory runs out. */
 size_t sim_linear_call(struct sim_linear *history, const struct sim_linear_call *call);
-/* Once per operation. */
+/* Records the response to an open operation. Cannot fail. */
 void sim_linear_return(struct sim_linear *history, size_t operation,
                        const struct sim_linear_answer *answer);
-/* It is known to have had no effect and tells nothing: as if it had never been called. */
+/* Excludes an open operation that is known to have had no effect. Cannot fail. */
 void sim_linear_drop(struct sim_linear *history, size_t operation);
+/* Returns the number of recorded operations, including dropped ones. */
 size_t sim_linear_count(const struct sim_linear *history);
 
-/* Judges all keys; stops at the first that is not linearizable, else reports the first undecided
- * one. At most `states_max` states are visited per key (about 100 bytes each, more for keys with
- * more than some hundreds of operations). UNDECIDED, too, when out of memory. */
+/* Checks all keys. Reports the first key that is not linearizable, or else the first undecided one.
+ * A key is undecided if memory runs out or it needs more than `states_max` states. A state takes
+ * about 100 bytes, or more for a key with many hundreds of operations. */
 struct sim_linear_result sim_linear_check(const struct sim_linear *history, size_t states_max);
-/* Writes the operations on `key` in the order of their calls, one a line. */
+/* Prints the operations on `key` in call order, one per line. */
 void sim_linear_print(const struct sim_linear *history, uint64_t key, FILE *out);
 
 #endif

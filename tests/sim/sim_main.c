@@ -1,4 +1,5 @@
-/* sim: see usage() below. The status is 0 when all runs pass, 1 when one fails. */
+/* The simulator's command line; see usage(). The exit status is 0 if all runs pass and 1 if one
+ * fails. */
 
 #include <errno.h>
 #include <inttypes.h>
@@ -18,15 +19,15 @@ struct arguments {
     struct sim_options options;
     uint64_t first;
     uint64_t count;
-    uint64_t seconds; /* 0: as many seeds as `count` says */
+    uint64_t seconds; /* time limit; if 0, run `count` seeds */
     uint64_t jobs;
     bool shrink;
 };
 
-/* For the handler below, which has no other way to know it. */
+/* The current run's options, for the signal handler. */
 static struct sim_options options_now;
 
-/* An assertion of the product has failed: say how to see it again. */
+/* Handles a failed assertion by printing the command that replays the run. */
 static void on_abort(int signal_number)
 {
     char text[128];
@@ -53,7 +54,7 @@ static bool number_parse(const char *text, uint64_t *out)
     return errno == 0 && end != text && *end == '\0';
 }
 
-/* A list of numbers with commas, or "none". */
+/* Parses a comma-separated list of fault numbers, or "none". */
 static bool only_parse(const char *text, struct sim_options *options)
 {
     static bool left_out[SIM_ONLY_MAX];
@@ -176,13 +177,13 @@ static void print_stats(const struct sim_stats *stats, bool full)
            stats->undecided);
 }
 
-/* What one of the processes found. */
+/* The results of one worker process. */
 struct share {
     struct sim_stats stats;
     uint64_t count;
 };
 
-/* Every `jobs`-th seed, from the `job`-th on. */
+/* Runs every `jobs`-th seed, starting at offset `job`. */
 static void run_share(const struct arguments *arguments, uint64_t job, double begin,
                       struct share *share)
 {
@@ -203,7 +204,7 @@ static void run_share(const struct arguments *arguments, uint64_t job, double be
     }
 }
 
-/* False: one has failed, and said why. */
+/* Runs the seeds in worker processes. Returns false if one failed; it has printed the reason. */
 static bool run_processes(const struct arguments *arguments, double begin, struct share *shares)
 {
     pid_t children[SIM_JOBS_MAX];

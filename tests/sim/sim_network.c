@@ -1,5 +1,5 @@
-/* The network: every message takes its own time, so that they overtake each other; some are lost,
- * some come twice, some very late. */
+/* Simulates the network. Each message has a random latency, so messages are reordered. Some are
+ * also lost, duplicated or delayed for a long time. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -80,8 +80,6 @@ static void sim_trace_message(const struct sim *sim, size_t node,
               message->hint_index, message->hint_term);
 }
 
-/* Hands the message to its server's core, unless the server is down or the link is cut meanwhile.
- */
 void sim_deliver(struct sim *sim, struct sim_event *event)
 {
     struct sim_message *carried = event->message;

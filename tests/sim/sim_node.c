@@ -1,5 +1,5 @@
-/* A server: it does what raft.h asks of a host, on a disk that may lose what is not synced. In the
- * full mode this disk is the model of what the real log must do. */
+/* Simulates a server that drives its Raft core as raft.h requires, on a disk model that may lose
+ * unsynced writes. In full mode, this model is the reference for the real log. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -20,7 +20,8 @@ static void sim_log_append(struct sim_log *log, const struct sim_entry *entry)
     log->entries[log->count++] = *entry;
 }
 
-/* What a snapshot stands for: the committed entries. */
+/* Replaces the log with the committed entries up to `index`, which is what a snapshot
+ * represents. */
 static void sim_log_restart(const struct sim *sim, struct sim_log *log, raft_index index)
 {
     log->count = 0;
@@ -86,7 +87,7 @@ static void sim_disk_queue(struct sim *sim, size_t node, const struct raft_updat
         disk->slow && !sim->healed ? parameters->disk_slow_ms : parameters->disk_ms;
     write->due_ms = sim->now_ms + sim_between(sim, 0, slowest_ms);
     if (write->due_ms < last_due_ms) {
-        write->due_ms = last_due_ms; /* Durable in order. */
+        write->due_ms = last_due_ms; /* Writes become durable in order. */
     }
     disk->write_count++;
 
@@ -138,8 +139,7 @@ void sim_node_disk_first(struct sim *sim, size_t node, bool durable)
     sim_disk_pop(disk);
 }
 
-/* All writes that are due become durable; the core hears of the newest only, as with group commit.
- */
+/* As with group commit, only the newest completed write is reported to the core. */
 void sim_node_disk_done(struct sim *sim, size_t node)
 {
     struct sim_disk *disk = &sim->nodes[node].disk;
@@ -161,7 +161,6 @@ void sim_node_disk_done(struct sim *sim, size_t node)
     }
 }
 
-/* When the faults stop, a slow disk finishes soon what it has. */
 void sim_node_disk_hurry(struct sim *sim, size_t node)
 {
     struct sim_disk *disk = &sim->nodes[node].disk;
@@ -178,16 +177,17 @@ void sim_node_disk_hurry(struct sim *sim, size_t node)
                  .at_ms = due_ms, .type = SIM_DISK, .node = node, .life = sim->nodes[node].life});
 }
 
-/* --- life --- */
+/* --- starting, stepping and crashing --- */
 
 static raft_index sim_batch_end(void *host, raft_index first, raft_index last, size_t bytes_max)
 {
     (void)host;
-    const raft_index end = first + bytes_max / sizeof(uint64_t) - 1; /* A command is one number. */
+    /* Each command is one uint64_t. */
+    const raft_index end = first + bytes_max / sizeof(uint64_t) - 1;
     return end < last ? end : last;
 }
 
-/* Begins to fetch a snapshot, as the update asks; may fail without a word. */
+/* Starts the snapshot fetch that the update requests. The fetch may fail silently. */
 static void sim_node_fetch(struct sim *sim, size_t node, const struct raft_update *update)
 {
     struct sim_node *server = &sim->nodes[node];
@@ -238,7 +238,7 @@ static void sim_node_update(struct sim *sim, size_t node, const struct raft_even
     server->wake_ms = sim_clock_moment(&server->clock, server->deadline_ms);
     if (sim->full != NULL) {
         sim_state_apply_soon(sim, node);
-        sim_session_turn(sim, node); /* Which may have it wake earlier. */
+        sim_session_turn(sim, node); /* This may set an earlier wake-up. */
     }
 }
 
@@ -252,7 +252,7 @@ void sim_node_init(struct sim *sim, size_t node)
     if (sim->full != NULL) {
         sim_disk_init(sim, &sim->full->files[node], sim_random(sim));
         sim_disk_init(sim, &sim->full->snapshot_files[node],
-                      ~sim->full->files[node].random); /* As good as any. */
+                      ~sim->full->files[node].random); /* Any other seed would do. */
         sim->full->snapshot_files[node].garbles = true;
         sim_state_wipe(sim, node);
     }
@@ -278,7 +278,7 @@ void sim_node_deinit(struct sim *sim, size_t node)
     }
 }
 
-/* What a log finds when it is opened: runs of terms, and the configuration if it has one. */
+/* Computes the runs of terms that recovery would find in the log. Returns their number. */
 static size_t sim_node_runs(const struct sim_disk *disk, struct raft_term_run *runs)
 {
     const struct sim_log *log = &disk->log;
@@ -316,7 +316,8 @@ bool sim_node_configuration(const struct sim *sim, const struct sim_log *log, ra
     return true;
 }
 
-/* If the snapshot is ahead of the log, or the log contradicts it, the log begins behind it. */
+/* If the log ends before the snapshot or conflicts with it, it is reset to begin after the
+ * snapshot. */
 void sim_node_recover(const struct sim *sim, struct sim_node *server)
 {
     struct sim_disk *disk = &server->disk;
@@ -369,8 +370,8 @@ bool sim_node_may_campaign(const struct sim *sim, size_t node)
             sim_node_votes_in(sim, node, newest.index - 1, &before));
 }
 
-/* What a log that is opened says, from the model of the disk. `runs` and the two configurations are
- * what the state points to. */
+/* Builds the state that wal_open would return for the disk model. The state points into `runs` and
+ * `configurations`. */
 static void sim_node_model_state(struct sim *sim, size_t node, struct raft_state *state,
                                  struct raft_term_run *runs,
                                  struct raft_configuration configurations[2])
@@ -391,13 +392,13 @@ static void sim_node_model_state(struct sim *sim, size_t node, struct raft_state
     state->run_count = sim_node_runs(&server->disk, runs);
     if (sim_node_configuration(sim, log, state->last_index, &configurations[0])) {
         state->configuration = &configurations[0];
-        /* What the snapshot replaces is not in it. */
+        /* A snapshot does not contain the previous configuration. */
         if (configurations[0].index > server->disk.snapshot_index &&
             sim_node_configuration(sim, log, configurations[0].index - 1, &configurations[1])) {
             state->configuration_before = &configurations[1];
         }
     }
-    /* The state may have survived the log's process, or be rebuilt from the beginning. */
+    /* The applied state may have survived the crash or may be rebuilt from the snapshot. */
     state->commit_index =
         sim_chance(sim, 5000) ? server->applied_index : server->disk.snapshot_index;
 }
@@ -479,7 +480,7 @@ void sim_node_reload(struct sim *sim, size_t node)
     }
 }
 
-/* Writes reach the disk in order: a crash leaves some first ones of those not yet synced. */
+/* Writes reach the disk in order, so a crash keeps a prefix of the pending writes. */
 static void sim_node_crash_model(struct sim *sim, size_t node)
 {
     struct sim_disk *disk = &sim->nodes[node].disk;
@@ -504,7 +505,7 @@ void sim_node_crash(struct sim *sim, size_t node, bool machine)
         return;
     }
     if (sim->full != NULL) {
-        /* What is left shows when the log is opened. */
+        /* sim_wal_open later determines which writes survived. */
         sim_trace(sim, node, "crash", "%s", machine ? "of the machine" : "of the process");
         sim_wal_crash(sim, node, machine);
         sim_server_crashed(sim, node);
@@ -516,7 +517,7 @@ void sim_node_crash(struct sim *sim, size_t node, bool machine)
     server->fetching = false;
     server->life++;
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
-        /* Its peers' connections are reset, unless the whole machine went. */
+        /* Peers usually see a connection reset, unless the whole machine crashed. */
         if (i != node && sim_chance(sim, machine ? 1000 : 7000)) {
             sim_schedule(sim, &(struct sim_event){.at_ms = sim->now_ms + sim_between(sim, 0, 5),
                                                   .type = SIM_LOST,
@@ -539,7 +540,8 @@ void sim_node_step(struct sim *sim, size_t node, struct raft_event *event)
     const int rc = raft_step(server->raft, event, &update);
     sim->stats.steps++;
     if (rc != 0) {
-        /* Only clients may be sent away; all else comes from cores that follow the rules. */
+        /* Only client requests and stale snapshots may be rejected. Messages come from correct
+         * cores and must always be accepted. */
         const bool busy = (rc == RAFT_ENOTLEADER && event->type == RAFT_EVENT_PROPOSE) ||
                           (rc == RAFT_EBUSY &&
                            (event->type == RAFT_EVENT_PROPOSE || event->type == RAFT_EVENT_READ)) ||
@@ -555,7 +557,8 @@ void sim_node_step(struct sim *sim, size_t node, struct raft_event *event)
 
 /* --- snapshots --- */
 
-/* The configuration at `index`, as the core has it and as it must be; NULL: not known any more. */
+/* Returns the core's configuration at `index` after checking it against the log, or NULL if the
+ * core no longer knows it. */
 static const struct raft_configuration *sim_node_configuration_at(struct sim *sim, size_t node,
                                                                   raft_index index)
 {
@@ -590,7 +593,7 @@ void sim_node_compact(struct sim *sim, size_t node)
         sim_node_snapshot_done(sim, node, index);
         return;
     }
-    /* A worker writes it, while all goes on. */
+    /* Model a worker thread that writes the snapshot while the server keeps running. */
     if (!sim_snapshot_begin(sim, node, configuration)) {
         return;
     }
@@ -616,7 +619,7 @@ void sim_node_snapshot_done(struct sim *sim, size_t node, raft_index index)
                             sim_snapshot_find(sim, index)->term);
     }
     if (sim_chance(sim, 2000)) {
-        return; /* The log is trimmed later. */
+        return; /* Leave the trimming to a later snapshot. */
     }
     const raft_index from = raft_first_index(server->raft);
     const raft_index trimmed = sim_chance(sim, 5000) ? index : sim_between(sim, from - 1, index);
@@ -638,7 +641,8 @@ static void sim_node_fall(struct sim *sim, size_t node, bool machine)
                  &(struct sim_event){.at_ms = sim->now_ms + 5, .type = SIM_START, .node = node});
 }
 
-/* The snapshot comes, or breaks off, or the server goes meanwhile. False: it is not there. */
+/* Receives a snapshot. The transfer may be interrupted, or the server may crash during it. Returns
+ * true if the snapshot was stored. */
 static bool sim_node_receive(struct sim *sim, const struct sim_event *event)
 {
     const bool breaks = !sim->healed && sim_chance(sim, 2000);
@@ -655,7 +659,7 @@ static bool sim_node_receive(struct sim *sim, const struct sim_event *event)
         breaks || sim_chance(sim, 5000) ? SIM_RECEIVE_PART : SIM_RECEIVE_CRASH;
     (void)sim_snapshot_receive(sim, event->node, event->index, how);
     if (falls) {
-        /* And soon goes on with what it finds of it. */
+        /* Crash, and soon resume the transfer from whatever survived. */
         struct sim_event again = *event;
         const bool machine = sim_chance(sim, 5000);
         sim_node_fall(sim, event->node, machine);
@@ -672,7 +676,8 @@ static bool sim_node_receive(struct sim *sim, const struct sim_event *event)
     return false;
 }
 
-/* As server/replica/replica_snapshot.c: it is there, whether it is of use or not. */
+/* Records a received snapshot. As in server/replica/replica_snapshot.c, it stays on disk even if
+ * the core does not want it. */
 static void sim_node_received(struct sim *sim, const struct sim_event *event)
 {
     struct sim_disk *disk = &sim->nodes[event->node].disk;
@@ -695,7 +700,7 @@ void sim_node_fetched(struct sim *sim, const struct sim_event *event)
         return;
     }
     if (sim->full != NULL && server->disk.term == 0) {
-        return; /* It has never heard of a leader that it could have asked. */
+        return; /* A server without a term cannot have requested a snapshot. */
     }
     server->fetching = event->duplicate && server->fetching;
     if (!sim_node_receive(sim, event)) {
@@ -716,7 +721,8 @@ void sim_node_fetched(struct sim *sim, const struct sim_event *event)
     }
     if (wanted) {
         if (!sim->healed && sim_chance(sim, 500)) {
-            sim_node_fall(sim, event->node, true); /* With the file there, and the log as it was. */
+            /* Crash with the snapshot stored but the log not yet reset. */
+            sim_node_fall(sim, event->node, true);
             return;
         }
         server->applied_index = event->index;

@@ -1,4 +1,4 @@
-/* What a run is like: parameters from the seed, and the configurations of the cluster. */
+/* Draws a run's parameters from its seed, and keeps the list of the cluster's configurations. */
 
 #include <stdlib.h>
 #include <string.h>
@@ -32,7 +32,7 @@ void sim_parameters_draw(struct sim *sim)
     parameters->voter_count = voter_counts[sim_between(sim, 0, 5)];
     if (sim_chance(sim, 2000)) {
         parameters->split = (unsigned)sim_between(sim, 1000, 9000);
-        /* Halves of an even number are what changes go wrong with. */
+        /* Configuration changes are most dangerous when the voters can split into equal halves. */
         parameters->voter_count = sim_chance(sim, 7000) ? 4 : parameters->voter_count;
     }
     parameters->node_count = parameters->voter_count + (sim_chance(sim, 2500) ? 1 : 0);
@@ -59,7 +59,7 @@ void sim_parameters_draw(struct sim *sim)
     parameters->disk_slow_ms = sim_between(sim, 20, 4 * (uint64_t)parameters->election_ms);
     parameters->fault_interval_ms = sim_between(sim, 50, 5 * (uint64_t)parameters->election_ms);
     for (size_t i = 0; i < SIM_FAULT_SPACE; i++) {
-        /* Not all faults in every run, so that each is also seen alone. */
+        /* Disable some faults in each run, so that each fault is also tested in isolation. */
         parameters->fault_weights[i] =
             (unsigned)(sim_chance(sim, 6500) ? sim_between(sim, 1, 10) : 0);
         if (i >= SIM_FAULT_MACHINE && !sim->options.full) {
@@ -68,7 +68,8 @@ void sim_parameters_draw(struct sim *sim)
     }
     parameters->fault_weights[SIM_FAULT_POWER] /= 5;
     parameters->fault_weights[SIM_FAULT_HEAL] += 3;
-    /* With few writes, a server that does not hear its leader keeps up with it, and may win. */
+    /* With few writes, a server that is cut off from the leader stays up to date and can win an
+     * election. */
     parameters->propose_interval_ms =
         sim_chance(sim, 7000) ? sim_between(sim, 5, SIM_BUSY_INTERVAL_MS)
                               : sim_between(sim, 5, 4 * (uint64_t)parameters->election_ms);

@@ -1,4 +1,4 @@
-/* Chance, the queue of events, the trace. */
+/* The simulator's random generator, event queue and trace output. */
 
 #include <inttypes.h>
 #include <stdarg.h>
@@ -6,7 +6,7 @@
 
 #include "tests/sim/sim.h"
 
-/* --- chance --- */
+/* --- random numbers --- */
 
 uint64_t sim_random(struct sim *sim)
 {
@@ -27,13 +27,12 @@ bool sim_chance(struct sim *sim, unsigned per_10000)
     return sim_random(sim) % 10000 < per_10000;
 }
 
-/* Any server, but more often one that leads: it has most to lose. */
 size_t sim_victim(struct sim *sim)
 {
     const size_t node = sim_between(sim, 0, sim->parameters.node_count - 1);
 
     if (sim_chance(sim, 5000)) {
-        /* The first one after a random server: there may be two, one of them deposed. */
+        /* Search from a random position, because a deposed leader may coexist with the new one. */
         for (size_t i = 0; i < sim->parameters.node_count; i++) {
             const size_t other = (node + i) % sim->parameters.node_count;
             if (sim->nodes[other].raft != NULL && sim->nodes[other].role == RAFT_LEADER) {
@@ -71,7 +70,7 @@ void sim_trace(const struct sim *sim, size_t node, const char *word, const char 
     va_end(arguments);
 }
 
-/* --- queue: a binary heap, equal times in the order in which they were scheduled --- */
+/* --- the event queue: a binary heap that keeps simultaneous events in scheduling order --- */
 
 static bool sim_event_before(const struct sim_event *a, const struct sim_event *b)
 {

@@ -1,4 +1,5 @@
-/* One run: what is dispatched to whom, core clients, and progress at the end. */
+/* Executes one run: dispatches events, generates proposals and reads, and checks progress at the
+ * end. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -45,7 +46,7 @@ void sim_read_at(struct sim *sim, size_t node)
 {
     const bool quorum = sim_chance(sim, 4000);
 
-    /* Some are kept for the end, which demands that reads are served. */
+    /* Reserve some reads for the final phase, which requires a read to succeed. */
     const uint64_t reads_max = sim->healed ? SIM_READS_MAX : SIM_READS_MAX * 7 / 8;
     if (!sim_node_awake(sim, node) || sim->read_count >= reads_max) {
         return;
@@ -67,7 +68,7 @@ static void sim_read(struct sim *sim)
     sim_read_at(sim, sim_victim(sim));
 }
 
-/* Wherever there is a leader but there. */
+/* Proposes commands at every leader other than `node`. */
 static void sim_propose_elsewhere(struct sim *sim, size_t node)
 {
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
@@ -79,7 +80,8 @@ static void sim_propose_elsewhere(struct sim *sim, size_t node)
 
 /* --- the run --- */
 
-/* What waits in the socket, or in the completion queue, of a server that is stopped. */
+/* Returns true if the event must wait because its server is paused, as it would in a socket buffer
+ * or completion queue. */
 static bool sim_waits(const struct sim *sim, const struct sim_event *event)
 {
     const struct sim_node *server = &sim->nodes[event->node];
@@ -198,7 +200,7 @@ static void sim_dispatch(struct sim *sim, struct sim_event *event)
     }
 }
 
-/* The server whose deadline comes first, among those that run. */
+/* Returns the running server with the earliest wake-up, and stores that time in `*at_ms`. */
 static size_t sim_next_to_wake(const struct sim *sim, uint64_t *at_ms)
 {
     size_t next = 0;
@@ -242,7 +244,7 @@ void sim_advance(struct sim *sim, uint64_t until_ms)
     sim->now_ms = until_ms;
 }
 
-/* Whether some server still counts on it. */
+/* Returns true if `node` is in the latest configuration of any server that is not retired. */
 static bool sim_needed(const struct sim *sim, size_t node)
 {
     for (size_t i = 0; i < sim->parameters.node_count; i++) {
@@ -276,7 +278,7 @@ static void sim_heal(struct sim *sim)
         sim->nodes[i].paused_until_ms = 0;
         sim->nodes[i].retired = sim->nodes[i].retired && !sim_needed(sim, i);
         if (sim->full != NULL && !sim->nodes[i].retired) {
-            sim_disk_unflip(sim, i, true); /* Somebody restores the file. */
+            sim_disk_unflip(sim, i, true); /* An operator restores the corrupt file. */
             sim->full->files[i].sync_fails = false;
             sim->full->snapshot_files[i].sync_fails = false;
         }
@@ -335,9 +337,9 @@ static raft_term sim_highest_term(const struct sim *sim)
     return highest;
 }
 
-/* When the last message arrives that is on its way and tells of a term that nobody is in: a server
- * was in it, told of it by refusing a pre-vote, and crashed before it was durable. Whoever leads
- * then has to give way once more. */
+/* Returns the arrival time of the last message in flight whose term is higher than any server's.
+ * Such a message exists if a server rejected a pre-vote and crashed before its term was durable. It
+ * legitimately deposes the leader once more. */
 static uint64_t sim_ghosts_until_ms(const struct sim *sim)
 {
     const raft_term highest = sim_highest_term(sim);
@@ -353,7 +355,7 @@ static uint64_t sim_ghosts_until_ms(const struct sim *sim)
     return until_ms;
 }
 
-/* How long the server that lacks most needs at worst, one batch at a time. */
+/* Returns the worst-case time for the most lagging server to catch up, one batch at a time. */
 static uint64_t sim_catch_up_ms(const struct sim *sim)
 {
     const struct sim_parameters *parameters = &sim->parameters;
@@ -369,7 +371,7 @@ static uint64_t sim_catch_up_ms(const struct sim *sim)
     return (missing / parameters->batch_max + 1) * turn_ms;
 }
 
-/* A healed cluster serves within a bound, and then keeps its leader. */
+/* Checks that the healed cluster makes progress within a time limit and then keeps its leader. */
 static void sim_demand_progress(struct sim *sim)
 {
     const uint64_t election_ms = sim->parameters.election_ms;
@@ -388,7 +390,7 @@ static void sim_demand_progress(struct sim *sim)
     sim_require(sim, sim_highest_term(sim) == term, "a healthy leader is deposed");
 }
 
-/* Clients stop; whatever they left behind comes to its end. */
+/* Stops the clients, waits for their sessions to expire, and runs the final checks. */
 static void sim_demand_end(struct sim *sim)
 {
     const struct sim_parameters *parameters = &sim->parameters;
@@ -398,13 +400,13 @@ static void sim_demand_end(struct sim *sim)
         sim_schedule(sim,
                      &(struct sim_event){.at_ms = sim->now_ms + 1, .type = SIM_CLIENT, .op = i});
     }
-    /* Sessions live for twice a TTL, which is at most twice the shortest. */
+    /* A session lives for twice its TTL, and the longest TTL is twice parameters->ttl_ms. */
     const uint64_t ttl_ms = 2 * 2 * parameters->ttl_ms;
     sim_advance(sim, sim->now_ms + 2 * parameters->timeout_ms + ttl_ms + ttl_ms / 8 +
                          10 * (uint64_t)parameters->election_ms);
     sim_judge_end(sim);
     for (size_t i = 0; i < parameters->client_count; i++) {
-        sim->full->clients[i].session = 0; /* Of those that have ended. */
+        sim->full->clients[i].session = 0; /* All sessions have ended. */
     }
     sim->full->locking = true;
     sim_advance(sim, sim->now_ms + 20 * (uint64_t)parameters->election_ms);
@@ -430,7 +432,7 @@ static void sim_deinit(struct sim *sim)
     free(sim);
 }
 
-/* All fields are counts. */
+/* All fields of struct sim_stats are uint64_t counters. */
 void sim_stats_add(struct sim_stats *total, const struct sim_stats *more)
 {
     uint64_t *to = (uint64_t *)(void *)total;

@@ -1,6 +1,6 @@
-/* What a server does with requests, as server/replica does it: a write goes into the leader's log
- * and is answered when this server applies it; a read waits until this server has applied what the
- * leader had committed when it was asked. */
+/* Models how server/replica handles requests. A write is appended to the leader's log and completes
+ * when the receiving server applies it. A read waits until the receiving server has applied the
+ * commit index that the leader reported for it. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -55,7 +55,7 @@ bool sim_server_propose(struct sim *sim, size_t node, uint64_t value)
     return false;
 }
 
-/* --- between servers: like messages, but never twice --- */
+/* --- forwarding between servers: requests can be lost or delayed, but not duplicated --- */
 
 static void server_send(struct sim *sim, size_t from, raft_id to, struct sim_event *event)
 {
@@ -81,7 +81,7 @@ static bool server_hears(const struct sim *sim, const struct sim_event *event)
     return sim->nodes[event->node].raft != NULL && !sim->blocked[event->peer - 1][event->node];
 }
 
-/* --- answers --- */
+/* --- responses --- */
 
 static void server_answer_read(struct sim *sim, uint64_t op_number)
 {
@@ -106,7 +106,7 @@ static void server_answer(struct sim *sim, uint64_t op_number)
     sim_client_done(sim, op_number, SIM_OUTCOME_DONE, &answer);
 }
 
-/* A renewal on the leader, whose state is up to date now. */
+/* Performs a renewal on the leader once its state is up to date. */
 static void server_touch(struct sim *sim, size_t node, uint64_t op_number)
 {
     struct sim_op *op = &sim->full->ops[op_number];
@@ -183,7 +183,8 @@ static void server_ask_core(struct sim *sim, size_t node, uint64_t op_number)
     sim_node_step(sim, node, &event);
 }
 
-/* On the leader: at once within the lease, if the store has all that was committed. */
+/* Returns true if the server can serve a read immediately: it leads, holds the lease and has
+ * applied all committed entries. */
 static bool server_fresh(const struct sim *sim, size_t node)
 {
     const struct sim_node *server = &sim->nodes[node];

@@ -1,6 +1,6 @@
-/* What a leader does for sessions, as server/replica/replica_session.c does it: the term's first
- * command, the timers of all sessions from when the state holds what earlier terms committed, the
- * end of those whose timer is over, and renewals. */
+/* Models the leader's session handling in server/replica/replica_session.c. The leader proposes the
+ * term's first command, starts all TTL timers once it has applied the entries of earlier terms,
+ * ends expired sessions and handles renewals. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -110,7 +110,8 @@ static void session_lead(struct sim *sim, size_t node)
         server->led_term = sim->nodes[node].term;
         server->start_pending = true;
     }
-    /* After such a gap the process must have been stopped, and renewals wait in its sockets. */
+    /* A gap this long means that the process was paused. Extend the timers, because renewals may be
+     * waiting in its sockets. */
     if (server->seen_ms != 0 && now_ms - server->seen_ms > sim->parameters.election_ms) {
         session_timers_extend(server->timers, now_ms - server->seen_ms);
     }
@@ -144,8 +145,9 @@ void sim_session_turn(struct sim *sim, size_t node)
         server->seen_ms = 0;
     }
     server->in_turn = false;
-    /* Timers may have changed, whatever was done. And the clock is looked at more often than what
-     * counts as a pause: a leader that is alone has no heartbeats. */
+    /* Recompute the wake-up, because the timers may have changed. Wake up at least every
+     * election_ms / 2, so that a sole leader, which sends no heartbeats, does not mistake idleness
+     * for a pause. */
     uint64_t due_ms = UINT64_MAX;
     if (session_timers_run(sim, node)) {
         const uint64_t look_ms = session_now(sim, node) + sim->parameters.election_ms / 2;

@@ -1,5 +1,5 @@
-/* Finds a small set of faults with which a run still fails. Each attempt is a process of its own,
- * since a run that fails ends it; what failed comes back through a page that both see. */
+/* Finds a small set of faults with which a run still fails. A failing run exits, so each attempt
+ * runs in a child process and reports its failure through shared memory. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -22,7 +22,7 @@ struct shared {
     char failed[SIM_SHRINK_TEXT_MAX];
 };
 
-static struct shared *shared; /* NULL: nobody waits for it */
+static struct shared *shared; /* NULL unless shrinking */
 
 void sim_shrink_failed(const char *what)
 {
@@ -38,7 +38,7 @@ void sim_shrink_note(size_t fault_count)
     }
 }
 
-/* Runs in a process of its own. What failed is in the page then; empty: nothing. */
+/* Runs one attempt in a child process. Afterwards shared->failed names the failure, or is empty. */
 static void shrink_try(const struct sim_options *options)
 {
     struct sim_stats stats = {0};
@@ -65,8 +65,8 @@ static void shrink_try(const struct sim_options *options)
     }
 }
 
-/* Leaves out more of the first `count` faults, `chunk` at a time, as long as what fails is
- * `failed`. Returns how many were. */
+/* Tries to omit the first `count` faults in groups of `chunk`, and keeps each omission after which
+ * the run still fails with `failed`. Returns the number of newly omitted faults. */
 static size_t shrink_pass(struct sim_options *options, bool *left_out, size_t count, size_t chunk,
                           const char *failed, size_t *runs)
 {
@@ -137,7 +137,7 @@ int sim_shrink(const struct sim_options *options)
         return 0;
     }
     memcpy(failed, shared->failed, sizeof(failed));
-    /* Without these, more may come up than did so far: they are left out from the beginning. */
+    /* Omitting faults can make a run reach new fault numbers. Omit those from the start. */
     const size_t faults = shared->fault_count;
     struct sim_options attempt = *options;
     bool *left_out = malloc(faults + SIM_SHRINK_LATER_MAX);

@@ -1,6 +1,6 @@
-/* Snapshots: the real files (server/snapshot) on simulated ones, of which a crash takes what was
- * not synced. The model is one number, the newest that was reported durable: that one, or a newer
- * one, must be there and whole at every start. What happens here has its own chance. */
+/* Runs the real snapshot code (server/snapshot) on simulated files. The model is the index of the
+ * newest snapshot that was reported durable. At every start, that snapshot or a newer one must
+ * exist and be intact. Snapshot faults use a separate random generator. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -10,13 +10,14 @@
 #include "tests/sim/sim_full.h"
 
 enum {
-    SIM_SNAPSHOT_CRASH_STEPS = 20, /* changes of files before a process dies that writes one */
-    SIM_RECEIVE_CRASH_STEPS = 7,   /* and one that receives one */
+    SIM_SNAPSHOT_CRASH_STEPS = 20, /* maximum file changes before a crash while writing */
+    SIM_RECEIVE_CRASH_STEPS = 7,   /* maximum file changes before a crash while receiving */
     SIM_RECEIVE_PIECES = 4,
-    SIM_RECEIVE_RENAMED = SIM_RECEIVE_PIECES + 2, /* pieces, sync, rename: the folder's sync not */
+    /* File changes up to the rename (chunks, sync, rename), without the directory sync. */
+    SIM_RECEIVE_RENAMED = SIM_RECEIVE_PIECES + 2,
 };
 
-/* What the product would tell an operator. */
+/* Replaces the product's logger and discards all messages. */
 void log_write(enum log_level level, const char *module, const char *format, ...)
 {
     (void)level;
@@ -24,7 +25,7 @@ void log_write(enum log_level level, const char *module, const char *format, ...
     (void)format;
 }
 
-/* --- chance --- */
+/* --- random numbers --- */
 
 static uint64_t chance_enter(struct sim *sim, size_t node)
 {
@@ -40,7 +41,7 @@ static void chance_leave(struct sim *sim, size_t node, uint64_t random)
     sim->random = random;
 }
 
-/* --- what is known of them --- */
+/* --- records of the snapshots taken --- */
 
 static struct sim_snapshot *snapshot_find(const struct sim *sim, raft_index index)
 {
@@ -62,7 +63,7 @@ const struct sim_snapshot *sim_snapshot_find(const struct sim *sim, raft_index i
     return snapshot;
 }
 
-/* Reads the file, for others to receive it. */
+/* Reads the snapshot file into memory, so that other servers can receive it. */
 static void snapshot_read(struct sim *sim, size_t node, struct sim_snapshot *snapshot)
 {
     struct snapshot_file file;
@@ -80,7 +81,7 @@ static void snapshot_read(struct sim *sim, size_t node, struct sim_snapshot *sna
     snapshot_file_close(&file);
 }
 
-/* A whole one is on this server's disk: equal to all others of that index. */
+/* Checks that a complete snapshot on this server equals all others with the same index. */
 static void snapshot_seen(struct sim *sim, size_t node, const struct snapshot_meta *meta)
 {
     struct sim_snapshot *snapshot = snapshot_find(sim, meta->index);
@@ -98,7 +99,7 @@ static void snapshot_seen(struct sim *sim, size_t node, const struct snapshot_me
                 meta->index);
 }
 
-/* --- life --- */
+/* --- opening and crashing --- */
 
 void sim_snapshot_close(struct sim *sim, size_t node)
 {
@@ -110,7 +111,7 @@ void sim_snapshot_close(struct sim *sim, size_t node)
     server->snapshots = NULL;
 }
 
-/* As server/replica/replica_open.c does it. */
+/* Mirrors the startup sequence in server/replica/replica_open.c. */
 void sim_snapshot_open(struct sim *sim, size_t node)
 {
     struct sim_server *server = &sim->full->servers[node];
@@ -149,7 +150,8 @@ void sim_snapshot_crash(struct sim *sim, size_t node, bool machine)
     if (server->snapshot_writer != NULL && sim_chance(sim, 7000)) {
         files->frozen = true;
         files->steps_left = (unsigned)sim_between(sim, 0, SIM_SNAPSHOT_CRASH_STEPS);
-        (void)snapshot_writer_run(server->snapshot_writer, NULL, &meta, &err); /* Nobody hears. */
+        /* A crashed process sees no result. */
+        (void)snapshot_writer_run(server->snapshot_writer, NULL, &meta, &err);
         sim->stats.snapshots_cut++;
     }
     sim_snapshot_close(sim, node);
@@ -183,7 +185,7 @@ bool sim_snapshot_begin(struct sim *sim, size_t node,
     return true;
 }
 
-/* A disk may be full, or its sync fail. */
+/* Checks that an error is one that a full disk or a failed sync can cause. */
 static void snapshot_excuse(struct sim *sim, size_t node, int rc, const struct errmsg *err)
 {
     sim_require(sim, rc == SNAPSHOT_EFULL || rc == SNAPSHOT_EIO, "server %zu: %s", node + 1,
@@ -212,7 +214,7 @@ bool sim_snapshot_write(struct sim *sim, size_t node)
 
 /* --- receiving --- */
 
-/* Pieces up to `end`, from where it stands. */
+/* Feeds chunks to the receiver, from its current offset up to `end`. */
 static int receive_pieces(struct snapshot_receive *receive, const struct sim_snapshot *snapshot,
                           uint64_t end, struct errmsg *err)
 {
@@ -250,7 +252,7 @@ static bool receive_from(struct sim *sim, size_t node, const struct sim_snapshot
         rc = snapshot_receive_finish(receive, &meta, &err);
     }
     if (rc == SNAPSHOT_ECORRUPT || rc == SNAPSHOT_EFORMAT) {
-        /* What was there from before a crash is not what was received. */
+        /* This is acceptable only if the transfer resumed from data that a crash corrupted. */
         sim_require(sim, begin > 0, "server %zu: %s", node + 1, err.text);
         sim->stats.snapshots_refused++;
         return false;
@@ -274,7 +276,7 @@ bool sim_snapshot_receive(struct sim *sim, size_t node, raft_index index, enum s
     bool whole = false;
 
     if (server->snapshot_writer != NULL) {
-        return false; /* It is asked for again. */
+        return false; /* The leader will repeat its request. */
     }
     const uint64_t random = chance_enter(sim, node);
     const int rc = snapshot_receive_begin(server->snapshots, &snapshot->meta, &receive, &err);

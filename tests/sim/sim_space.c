@@ -1,7 +1,7 @@
-/* Servers whose disk is full: as server/replica/replica_space.c does it, such a leader takes no
- * writes and hands over to a server that has space; what the servers tell each other of that is
- * known at once here. At the end of some runs the leader's disk is full for good: then the others
- * must go on. */
+/* Models servers with a full disk. As in server/replica/replica_space.c, such a leader rejects
+ * writes and transfers leadership to a server that has space. Unlike real servers, it knows the
+ * others' disk state without delay. Some runs end by keeping the leader's disk full and checking
+ * that the other servers make progress. */
 
 #include <inttypes.h>
 
@@ -28,7 +28,7 @@ void sim_space_turn(struct sim *sim, size_t node)
     sim->stats.handed_over += raft_transfer_target(sim->nodes[node].raft) != 0 ? 1 : 0;
 }
 
-/* Whether the others make up a quorum. */
+/* Returns true if the voters still form a quorum without one of them. */
 static bool space_is_spare(const struct raft_configuration *configuration)
 {
     size_t voters = 0;
@@ -39,8 +39,8 @@ static bool space_is_spare(const struct raft_configuration *configuration)
     return voters >= 3;
 }
 
-/* What the log still has room for is not known from outside: until it says that it has none, or for
- * so long, nothing is demanded. */
+/* Waits for a limited time until the log reports a full disk, and returns true if it did. The
+ * simulator cannot tell how much preallocated space the log has left. */
 static bool space_wait_until_full(struct sim *sim, size_t node)
 {
     const uint64_t election_ms = sim->parameters.election_ms;

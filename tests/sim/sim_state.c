@@ -1,5 +1,5 @@
-/* The replicated state of each server: the real state machine on a real store. The stores belong to
- * the process and are emptied for each run; their files have no names, so that nothing is left. */
+/* Runs each server's real state machine on a real store. The stores are opened once per process and
+ * emptied for each run. Their files are unlinked, so nothing remains after an exit. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -83,7 +83,7 @@ void sim_state_replaced(struct sim *sim, size_t node)
     sim_server_applied(sim, node);
 }
 
-/* As server/replica/replica_open.c does it. */
+/* Mirrors the startup sequence in server/replica/replica_open.c. */
 void sim_state_open(struct sim *sim, size_t node, const struct raft_state *state)
 {
     struct sim_server *server = &sim->full->servers[node];
@@ -153,13 +153,14 @@ static void state_apply_command(struct sim *sim, size_t node, struct store_txn *
     struct sim_command *command = &full->commands[value];
     struct sim_op *op = command->op == 0 ? NULL : &full->ops[command->op];
     if (op != NULL && op->node == node && op->life == sim->nodes[node].life) {
-        /* Answered when the transaction is committed. */
+        /* The client gets its response after the transaction commits. */
         op->wait_index = entry->index;
         op->found = result.status == COMMAND_DONE && result.ok;
     }
 }
 
-/* One transaction; its end is where others end, too, now and then, so that they can be compared. */
+/* Applies the entries up to `last` in one transaction, and compares the state with that of other
+ * servers at the same index. */
 static void state_apply_batch(struct sim *sim, size_t node, raft_index last)
 {
     struct sim_server *server = &sim->full->servers[node];

@@ -1,5 +1,5 @@
-/* The real log on a simulated disk. The model in sim_node.c says what it must hold: everything that
- * was reported durable, and of what was under way the first writes or none. */
+/* Runs the real log on a simulated disk and compares it with the model in sim_node.c. After a
+ * crash, the log must contain all writes reported durable and some prefix of the pending ones. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -9,7 +9,7 @@
 
 enum {
     SIM_WAL_STEPS_MAX = 1000,
-    SIM_WAL_CRASH_STEPS = 6, /* changes of files before a process dies at work */
+    SIM_WAL_CRASH_STEPS = 6, /* maximum file changes before a crash of a busy writer */
 };
 
 static void on_durable(void *host, uint64_t sequence)
@@ -50,7 +50,7 @@ static struct wal_options wal_options_of(struct sim *sim, size_t node)
 
 /* --- reading --- */
 
-/* What was written as this entry. */
+/* Returns the entry that the model has at `index`. */
 static struct raft_entry wal_expected(const struct sim *sim, size_t node, raft_index index)
 {
     const struct sim_entry *entry = &sim->nodes[node].log.entries[index - 1];
@@ -66,8 +66,8 @@ static struct raft_entry wal_expected(const struct sim *sim, size_t node, raft_i
     return expected;
 }
 
-/* A damaged entry is an error, never other bytes; the process stops then, here as soon as the step
- * is over, which goes on with what was written. */
+/* A corrupt entry must produce an error, never wrong data. A real server stops on that error. The
+ * simulated one finishes the current step with the model's entry and stops right after it. */
 struct raft_entry sim_wal_entry(struct sim *sim, size_t node, raft_index index)
 {
     struct sim_server *server = &sim->full->servers[node];
@@ -128,7 +128,7 @@ static bool wal_is_model(const struct raft_state *state, const struct sim_disk *
     return true;
 }
 
-/* Finds out which of the writes under way are there. */
+/* Determines which of the model's pending writes survived the crash. */
 static void wal_match(struct sim *sim, size_t node, const struct raft_state *state)
 {
     struct sim_disk *disk = &sim->nodes[node].disk;
@@ -150,7 +150,7 @@ static void wal_match(struct sim *sim, size_t node, const struct raft_state *sta
     }
 }
 
-/* It could not even begin: somebody starts it again later. */
+/* If the disk is full, schedules another start for when it has space again and returns true. */
 static bool wal_lacks_space(struct sim *sim, size_t node)
 {
     if (sim->full->files[node].full_until_ms <= sim->now_ms || sim->healed) {
@@ -162,7 +162,8 @@ static bool wal_lacks_space(struct sim *sim, size_t node)
     return true;
 }
 
-/* False: it refuses, which only damage excuses, or a full disk. */
+/* Opens the log. Returns false on failure, which is allowed only for a flipped bit or a full
+ * disk. */
 static bool wal_open_once(struct sim *sim, size_t node, struct raft_state *state)
 {
     struct sim_server *server = &sim->full->servers[node];
@@ -192,7 +193,8 @@ static bool wal_open_once(struct sim *sim, size_t node, struct raft_state *state
     return false;
 }
 
-/* As server/replica/replica_open.c does it. False: there is no space to. */
+/* Reconciles the log with the snapshot, as server/replica/replica_open.c does. Returns false if the
+ * disk is too full for that. */
 static bool wal_fit_snapshot(struct sim *sim, size_t node, struct raft_state *state)
 {
     struct sim_server *server = &sim->full->servers[node];
@@ -228,7 +230,7 @@ static bool wal_fit_snapshot(struct sim *sim, size_t node, struct raft_state *st
     return true;
 }
 
-/* What the log no longer says itself, its snapshot does. */
+/* Fills in the commit index from the store, and any missing configuration from the snapshot. */
 static void wal_complete_state(struct sim *sim, size_t node, struct raft_state *state)
 {
     const raft_index index = sim->nodes[node].disk.snapshot_index;
@@ -296,7 +298,7 @@ void sim_wal_write(struct sim *sim, size_t node, const struct raft_update *updat
                 wal_strerror(rc));
 }
 
-/* The mark that follows a silence. */
+/* Schedules a wake-up for the idle log's next timed task, such as its closing mark. */
 static void wal_plan_mark(struct sim *sim, size_t node)
 {
     struct sim_server *server = &sim->full->servers[node];
@@ -342,7 +344,7 @@ void sim_wal_work(struct sim *sim, size_t node)
     sim_space_turn(sim, node);
 }
 
-/* --- the end --- */
+/* --- crashing, trimming and closing --- */
 
 void sim_wal_crash(struct sim *sim, size_t node, bool machine)
 {
@@ -350,10 +352,10 @@ void sim_wal_crash(struct sim *sim, size_t node, bool machine)
     struct sim_files *files = &sim->full->files[node];
 
     if (sim_chance(sim, 6000)) {
-        /* The writer was at work, and comes as far as this. */
+        /* Let the writer make a few more file changes before the crash. */
         files->frozen = true;
         files->steps_left = sim_chance(sim, 4000)
-                                ? 1 /* Mostly a write, whose sync does not come. */
+                                ? 1 /* Usually this is a write without its sync. */
                                 : (unsigned)sim_between(sim, 0, SIM_WAL_CRASH_STEPS);
         while (!server->wal_failed && wal_step(server->wal)) {
         }

@@ -1,3 +1,5 @@
+/* Selects the active mutant from the environment and counts how often its code is reached. */
+
 #include "tests/sim/mutants/mutant.h"
 
 #include <inttypes.h>

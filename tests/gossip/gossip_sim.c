@@ -584,7 +584,7 @@ static size_t node_count_wrong(const struct node *subject, bool say)
         if (!is_right(subject, seen)) {
             wrong++;
             if (say) {
-                sim_say(sim, "%s holds %s for %s", observer->name, subject->name,
+                sim_say(sim, "%s considers %s %s", observer->name, subject->name,
                         seen != NULL ? status_names[seen->status] : "unknown");
             }
         }
@@ -641,7 +641,7 @@ static void story_fault(struct sim *sim)
         node->left = true;
     } else if (kind == 4) {
         node->stopped_until_us = sim->now_us + sim_random(sim, 60) * SECOND_US;
-        sim_say(sim, "-- %s stands still", node->name);
+        sim_say(sim, "-- %s is paused", node->name);
     } else if (kind == 5) {
         node->deaf = (double)sim_random(sim, 11) / 10;
         node->mute = (double)sim_random(sim, 11) / 10;
@@ -692,7 +692,7 @@ static bool story_elapse(struct sim *sim, uint64_t seconds, uint8_t *held_s)
 
             held_s[i] = seen != NULL && seen->status == GOSSIP_FAILED ? held_s[i] + 1 : 0;
             if (held_s[i] > HELD_S) {
-                sim_say(sim, "%s has held %s for failed for %d s", observer->name, subject->name,
+                sim_say(sim, "%s has considered %s failed for %d s", observer->name, subject->name,
                         HELD_S);
                 return false;
             }
@@ -718,7 +718,7 @@ static void story_heal(struct sim *sim)
         moving_us = node->stopped_until_us > moving_us ? node->stopped_until_us : moving_us;
     }
     sim_run(sim, moving_us - sim->now_us);
-    sim_say(sim, "-- all is well again");
+    sim_say(sim, "-- all faults have stopped");
 }
 
 static bool story_run(uint64_t seed, bool verbose)

@@ -226,8 +226,7 @@ struct sim_read {
     uint64_t start_ms;
     raft_index committed; /* highest committed index when the read arrived */
     size_t node;
-    uint64_t op;   /* full mode: the client operation that caused the read */
-    raft_id asker; /* full mode: the server that received the client's request */
+    uint64_t op; /* full mode: the client operation that caused the read */
 };
 
 struct sim_stats {

@@ -364,8 +364,6 @@ bool sim_session_is_ending(struct sim *sim, size_t node, uint64_t op_number);
 /* Renews the operation's session on the leader, which must be ready to serve reads. Returns false
  * if the session does not exist. */
 bool sim_session_touch(struct sim *sim, size_t node, uint64_t op);
-/* Returns when the next session timer expires, on the server's clock. */
-uint64_t sim_session_deadline(const struct sim *sim, size_t node);
 /* Returns the position in sim_full.sessions that is encoded in a session id. */
 size_t sim_session_of(const struct uuid *id);
 

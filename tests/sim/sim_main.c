@@ -85,17 +85,19 @@ static bool only_parse(const char *text, struct sim_options *options)
 
 static int usage(void)
 {
-    fputs(
-        "usage: sim [--core] --seeds N [--first SEED] [--jobs N]   runs N seeds\n"
-        "       sim [--core] --time SECONDS [--first SEED] [--jobs N]   runs seeds for so long, "
-        "reports\n"
-        "       sim [--core] --seed SEED [-v] [--only LIST]   one seed; -v: with a trace; --only:\n"
-        "           with these faults alone (numbers as in the trace, commas between; or none)\n"
-        "       sim [--core] --seed SEED --shrink   the least faults with which it still fails\n"
-        "--core: the Raft core alone, without log, store and clients: fast.\n"
-        "--duel: all runs depose leaders, again and again.\n"
-        "--fleet: machines come, go and are replaced; the catalog must keep up.\n",
-        stderr);
+    fputs("usage: sim [MODE] --seeds N [--first SEED] [--jobs N]       run N seeds\n"
+          "       sim [MODE] --time SECONDS [--first SEED] [--jobs N]  run for SECONDS\n"
+          "       sim [MODE] --seed SEED [-v] [--only LIST]            run one seed\n"
+          "       sim [MODE] --seed SEED --shrink                      minimize a failing run\n"
+          "modes:\n"
+          "  --core       simulate only the Raft core, without log, store and clients (fast)\n"
+          "  --duel       depose leaders repeatedly in every run\n"
+          "  --fleet      test the catalog while machines join, leave and are replaced\n"
+          "options:\n"
+          "  -v           print a trace\n"
+          "  --only LIST  inject only these faults: comma-separated numbers from the trace,\n"
+          "               or none\n",
+          stderr);
     return 2;
 }
 
@@ -233,7 +235,7 @@ static int run_seeds(const struct arguments *arguments)
                                 MAP_SHARED | MAP_ANONYMOUS, -1, 0);
 
     if (shares == MAP_FAILED) {
-        fputs("no memory to share\n", stderr);
+        fputs("failed to allocate shared memory\n", stderr);
         return 3;
     }
     if (arguments->jobs == 1) {

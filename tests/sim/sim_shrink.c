@@ -57,7 +57,7 @@ static void shrink_try(const struct sim_options *options)
         _exit(0);
     }
     if (child < 0 || waitpid(child, &status, 0) != child) {
-        fputs("no process for an attempt\n", stderr);
+        fputs("failed to run a child process\n", stderr);
         exit(3);
     }
     if (shared->failed[0] == '\0' && !(WIFEXITED(status) && WEXITSTATUS(status) == 0)) {
@@ -128,7 +128,7 @@ int sim_shrink(const struct sim_options *options)
 
     shared = mmap(NULL, sizeof(*shared), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (shared == MAP_FAILED) {
-        fputs("no memory to share\n", stderr);
+        fputs("failed to allocate shared memory\n", stderr);
         return 3;
     }
     shrink_try(options);

@@ -1,6 +1,6 @@
 #!/bin/sh
-# test_replay.sh SIM: a seed gives the same run every time, and a run that fails is shrunk to the
-# faults that it takes: with a planted failure, of two, one cuts the network and one is the crash.
+# test_replay.sh SIM: checks that a seed always produces the same run, and that --shrink reduces a
+# failing run to the necessary faults. The planted failure needs two: a partition and a crash.
 sim=$1
 failed=0
 
@@ -36,7 +36,7 @@ for mode in '' '--core'; do
         fail "sim $mode --seed $seed --only ${only%,*} fails, too"
 done
 
-# What it says to replay a failure is all that it takes.
+# The printed replay command must be enough to reproduce a failure.
 for mode in '' '--core' '--duel' '--core --duel'; do
     seed=1
     while [ $seed -lt 100 ] && "$sim" $mode --planted --seed $seed >/dev/null 2>&1; do

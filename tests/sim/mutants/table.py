@@ -1,4 +1,4 @@
-"""Reads mutants.toml, the table of deliberate defects, and holds it to its form."""
+"""Reads and validates mutants.toml, the table of deliberate defects."""
 import os
 import tomllib
 
@@ -8,11 +8,11 @@ FIELDS = {"name", "breaks", "mode", "seeds", "caught_by", "change"}
 
 
 class Fault(Exception):
-    """The table, or a source that it speaks of, is not as it must be."""
+    """The table is invalid or does not match a source file."""
 
 
 def read(path=os.path.join(HERE, "mutants.toml")):
-    """The mode's arguments by its name, and the mutants in the table's order."""
+    """Returns a dict from mode name to simulator arguments, and the list of mutants."""
     with open(path, "rb") as file:
         table = tomllib.load(file)
     mutants = table["mutant"]
@@ -23,14 +23,14 @@ def read(path=os.path.join(HERE, "mutants.toml")):
             raise Fault("%s: fields missing or unknown: %s" % (
                 mutant["name"], ", ".join(sorted(missing | (mutant.keys() - FIELDS)))))
         if names.count(mutant["name"]) > 1:
-            raise Fault("%s: twice in the table" % mutant["name"])
+            raise Fault("%s: duplicate mutant name" % mutant["name"])
         if mutant["mode"] not in table["mode"]:
-            raise Fault("%s: no mode %s" % (mutant["name"], mutant["mode"]))
+            raise Fault("%s: unknown mode %s" % (mutant["name"], mutant["mode"]))
     return table["mode"], mutants
 
 
 def changes(mutants):
-    """The changes by file: file -> [(mutant's name, change)]."""
+    """Returns a dict from file name to a list of (mutant name, change)."""
     by_file = {}
     for mutant in mutants:
         for change in mutant["change"]:

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Makes copies of the sources in which every deliberate defect of mutants.toml sleeps until it is called by name.
+"""Generates copies of the sources that contain every mutant of mutants.toml, selectable at run time.
 
-    weave.py --files           the sources that have defects, one a line
-    weave.py ROOT OUT FILE...  writes a woven copy of each ROOT/FILE to OUT/FILE
+    weave.py --files           lists the source files that have mutants, one per line
+    weave.py ROOT OUT FILE...  writes a modified copy of each ROOT/FILE to OUT/FILE
 
-An expression `old` becomes `(MUTANT(name) ? (new) : (old))`, a statement `if (MUTANT(name)) { new } else { old }`. The text must
-stand exactly once in the source: a source that has changed says so here, and not by a defect that is tried no more.
+An expression `old` becomes `(MUTANT(name) ? (new) : (old))`, and a statement becomes `if (MUTANT(name)) { new } else { old }`.
+The text to replace must occur exactly once. A change to the source therefore causes an error instead of silently disabling a mutant.
 """
 import os
 import sys
@@ -22,21 +22,21 @@ def replacement(name, change, old):
 
 
 def place_of(name, path, text, change):
-    """Where the text to be changed begins. It, or what it is looked for in, must be there once."""
+    """Returns the offset of the text to replace. That text, or its `within` context, must be unique."""
     within = change.get("within", change["old"])
     for part, whole in ((within, text), (change["old"], within)):
         if whole.count(part) != 1:
-            raise table.Fault("mutant %s: %s has %d times: %s" % (name, path, whole.count(part), part.strip()))
+            raise table.Fault("mutant %s: %s contains this text %d times instead of once: %s" % (name, path, whole.count(part), part.strip()))
     return text.index(within) + within.index(change["old"])
 
 
 def woven(path, text, changes):
-    """`text` with the changes [(mutant's name, change)]; those of the same place one within the other."""
+    """Applies a list of (mutant name, change) to `text`. Changes to the same text are nested."""
     places = {}
     for name, change in changes:
         place = place_of(name, path, text, change), change["old"]
         places[place] = replacement(name, change, places.get(place, change["old"]))
-    # From the end, so that the places before stay where they are.
+    # Replace from the end, so that the earlier offsets stay valid.
     end = len(text)
     for start, old in sorted(places, reverse=True):
         if start + len(old) > end:

@@ -278,6 +278,7 @@ struct raft_update {
     raft_id snapshot_from;
     raft_index snapshot_index;
 
+    /* The latest time at which to deliver the next RAFT_EVENT_TICK. */
     uint64_t deadline_ms;
 };
 

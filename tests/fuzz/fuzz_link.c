@@ -3,7 +3,7 @@
 
 #include <stdlib.h>
 
-#include "server/net/link.c" /* its parser is private */
+#include "server/net/link.c" /* for its static parser */
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

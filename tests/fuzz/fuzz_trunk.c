@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "server/net/hello.h"
-#include "server/net/trunk.c" /* its way in is private */
+#include "server/net/trunk.c" /* for its static input functions */
 
 enum { CHANNELS = 32 };
 

@@ -30,6 +30,7 @@
 
 enum {
     PARTS = 4,
+    /* Datagrams that the socket buffer of a paused member holds. */
     BUFFERED_MAX = 256,
     CONNECT_TRIES = 3,
     SEEDS = 3,

@@ -6,6 +6,7 @@
 
 #include "tests/sim/sim_full.h"
 
+/* The largest value, the number of keys, and the most operations in a transaction. */
 enum { SIM_FILLER_BYTES_MAX = 600, SIM_FILLER_KEYS = 10, SIM_FILLER_OPS_MAX = 4 };
 
 static const struct uuid no_session = {{0}};

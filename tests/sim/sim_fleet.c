@@ -1,15 +1,15 @@
-/* The fleet: who has gone, who has come back, and what the catalog says of it.
+/* Fleet mode tests that the catalog follows the cluster's membership. Machines die, leave, are
+ * reinstalled under the same name, are renamed or swap names, and old backups are restored. The
+ * state machine, the store and the leader's rules (reconcile_rules.h) are real. Raft is assumed to
+ * work, and gossip and the agents are modelled. Each machine runs a server and a database, which
+ * registers its service and creates sessions through that server.
  *
- * Machines die, leave, are made anew under their old name, take another name or hand theirs on, and
- * a backup from another life of the cluster is restored. The state machine and the leader's rules
- * (server/reconcile/reconcile_rules.h) are the real ones, on a real store; Raft is taken to work,
- * membership and the agents on the machines do here what theirs do. Every machine has a database
- * beside its server, whose service and sessions go through it.
+ * After every step, the simulation checks that:
  *
- * Checked all the time: a living member is in the catalog under its id, passing, even if one server
- * gets no answer from it; nobody is named whose check nobody runs; who was critical and is back
- * stays so until its agent has said what it runs; sessions end only when what they depend on does.
- */
+ * - a live member is in the catalog under its id and passing, even if one server cannot reach it;
+ * - DNS returns no service whose check is not being run;
+ * - a critical node that returns stays critical until its agent has synced its services;
+ * - a session ends only when something that it depends on fails. */
 
 #include <inttypes.h>
 #include <stdlib.h>

@@ -13,6 +13,7 @@
 
 #include "tests/sim/sim.h"
 
+/* Limits on the fault numbers in --only and on --jobs. */
 enum { SIM_ONLY_MAX = 65536, SIM_JOBS_MAX = 64 };
 
 struct arguments {

@@ -11,9 +11,13 @@
 #include "tests/sim/sim.h"
 
 enum {
+    /* Size of a failure message. */
     SIM_SHRINK_TEXT_MAX = 256,
+    /* Attempts before shrinking stops. */
     SIM_SHRINK_RUNS_MAX = 1000,
+    /* Time limit for one attempt. */
     SIM_SHRINK_SECONDS_MAX = 60,
+    /* Fault numbers beyond those of the original run that every attempt omits. */
     SIM_SHRINK_LATER_MAX = 65536
 };
 

@@ -11,6 +11,7 @@
 #include "session/session.h"
 #include "tests/sim/sim_full.h"
 
+/* Size limit of one server's store. */
 #define SIM_STORE_BYTES_MAX ((size_t)64 << 20)
 
 /* --- the stores --- */

@@ -8,6 +8,7 @@
 #include "tests/sim/sim_full.h"
 
 enum {
+    /* Consecutive writer steps after which the writer is assumed to be looping. */
     SIM_WAL_STEPS_MAX = 1000,
     SIM_WAL_CRASH_STEPS = 6, /* maximum file changes before a crash of a busy writer */
 };

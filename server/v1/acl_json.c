@@ -83,7 +83,7 @@ bool acl_form_read(struct http_request *request, enum acl_kind kind, struct acl_
     const size_t count = kind == ACL_POLICY ? COUNT(policy_fields)
                          : kind == ACL_ROLE ? COUNT(role_fields)
                                             : COUNT(token_fields);
-    struct errmsg err = {"ExpirationTime must be like 2026-01-31T12:00:00Z"};
+    struct errmsg err = {"ExpirationTime must be a timestamp such as 2026-01-31T12:00:00Z"};
     char prefix[64];
 
     (void)snprintf(prefix, sizeof(prefix), "Bad request: %s decoding failed", acl_title(kind));

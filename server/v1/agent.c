@@ -398,7 +398,8 @@ static void agent_token(struct http_request *request)
         http_reply_error(request, 404, "Token \"%.*s\" is unknown", (int)request->rest.size,
                          request->rest.data);
     } else if (!acl_secret_valid(secret)) {
-        http_reply_error(request, 400, "A token has at most %d bytes, and no control characters",
+        http_reply_error(request, 400,
+                         "A token must have at most %d bytes and no control characters",
                          ACL_SECRET_BYTES_MAX);
     } else if (v1->set_token(v1->host, use, secret, &err) != 0) {
         http_reply_failure(request, 0, err.text);

@@ -605,7 +605,7 @@ static bool catalog_refuse_elsewhere(struct http_request *request, const json_t 
     }
     http_reply_error(request, 400,
                      "Request decode failed: json: unknown field \"%s\" - Namespaces, partitions "
-                     "and peers are Consul Enterprise's and Connect's features",
+                     "and peers are not supported by Proconsul",
                      name);
     return true;
 }

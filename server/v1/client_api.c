@@ -426,7 +426,7 @@ static void internal_catalog(struct http_request *request)
 
     if (!valid || (command_type_of(request->body) != COMMAND_REGISTER &&
                    command_type_of(request->body) != COMMAND_DEREGISTER)) {
-        http_reply_error(request, 400, "not a command for the catalog");
+        http_reply_error(request, 400, "the body is not a catalog command");
         return;
     }
     if (http_write_vet(request, request->body)) {

@@ -250,8 +250,7 @@ int consul_export(struct store *store, const char *folder, int fd, struct snapsh
                   struct errmsg *err)
 {
     struct exporter exporter = {.folder = folder, .fd = fd, .meta = meta, .err = err};
-    int rc =
-        errmsg_set(err, SNAPSHOT_EIO, "cannot read the state, or there is no memory for a record");
+    int rc = errmsg_set(err, SNAPSHOT_EIO, "cannot export the state: read error or out of memory");
 
     if (store_read_begin(store, &exporter.txn) == STORE_OK) {
         rc = put_state(&exporter);

@@ -356,7 +356,7 @@ static bool import_next(struct archive_import *archive, struct reader *state, bo
                                                            : type == CONSUL_REGISTER ? "Node"
                                                                                      : "Name");
 
-        (void)errmsg_set(err, 0, "cannot take over Consul's record of type %u, \"%.*s\": %s", type,
+        (void)errmsg_set(err, 0, "cannot import the Consul record of type %u, \"%.*s\": %s", type,
                          name.size < 100 ? (int)name.size : 100, name.data, record.err.text);
     }
     return ok;
@@ -374,10 +374,10 @@ void consul_import_report(const struct consul_import *import, struct buffer *out
     /* clang-format off */
     static const char *const kinds[UINT8_MAX + 1] = {
         [CONSUL_REGISTER] = "registrations of peered clusters",
-        [CONSUL_OLD_TOKEN] = "tokens with rules of before Consul 1.4",
+        [CONSUL_OLD_TOKEN] = "legacy tokens (with rules from before Consul 1.4)",
         [CONSUL_POLICY] = "templated policies of tokens and roles",
-        [7] = "prepared queries", [12] = "intentions", [13] = "roots of the mesh's authority",
-        [14] = "keys of the mesh's authority", [15] = "settings of the mesh's authority",
+        [7] = "prepared queries", [12] = "intentions", [13] = "Connect CA roots",
+        [14] = "Connect CA keys", [15] = "Connect CA configurations",
         [22] = "configuration entries", [25] = "binding rules", [27] = "auth methods",
         [35] = "peerings", [38] = "trust bundles of peerings", [40] = "secrets of peerings",
         [42] = "resources", [5] = "", [29] = "", [30] = "", [31] = "", [32] = "", [33] = "",

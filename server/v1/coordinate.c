@@ -47,7 +47,7 @@ static void coordinates_on_proposed(void *context, enum replica_error error,
     (void)context;
     (void)result;
     if (error != REPLICA_OK) {
-        log_write(LOG_WARN, COORDINATE_LOG, "coordinates were not stored: %s",
+        log_write(LOG_WARN, COORDINATE_LOG, "failed to store coordinate updates: %s",
                   replica_strerror(error));
     }
 }
@@ -129,7 +129,8 @@ static bool coordinates_add(struct coordinates *coordinates, const struct coordi
         at++;
     }
     if (at == COORDINATE_PENDING_MAX) {
-        log_write(LOG_WARN, COORDINATE_LOG, "too many coordinates in one period, some are dropped");
+        log_write(LOG_WARN, COORDINATE_LOG,
+                  "too many coordinate updates in one period, dropping some");
         return true;
     }
     if (at == coordinates->count) {

@@ -193,7 +193,7 @@ static void event_fire(struct http_request *request)
     if (http_is_call(request) &&
         (!events_decode(SLICE_LITERAL("consul:event:"), request->body, &event) ||
          !slice_equal(event.name, request->rest))) {
-        http_reply_error(request, 400, "The payload is no event of this name");
+        http_reply_error(request, 400, "The payload is not an event with this name");
         return;
     }
     if (request->rest.size == 0) {

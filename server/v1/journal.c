@@ -48,8 +48,8 @@ static void journal_read(struct http_request *request, struct http_read_spec spe
 {
     if (!range_parse(request, &(struct journal_range){0})) {
         http_reply_error(request, 400,
-                         "since and until must be like 90m or 2026-01-31T12:00:00Z, and after the "
-                         "ID of an entry");
+                         "since and until must be a duration such as 90m or a timestamp such as "
+                         "2026-01-31T12:00:00Z, and after must be the ID of a journal entry");
         return;
     }
     spec.flags = HTTP_READ_INDEX_HEADERS;

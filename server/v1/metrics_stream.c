@@ -49,7 +49,7 @@ void v1_agent_metrics_stream(struct http_request *request)
     struct metrics_stream *stream;
 
     if (http_is_draining(request) || stream_count(v1) >= METRICS_STREAMS_MAX) {
-        http_reply_error(request, 503, "too many clients follow the metrics (limit: %d)",
+        http_reply_error(request, 503, "too many clients are streaming the metrics (limit: %d)",
                          METRICS_STREAMS_MAX);
         return;
     }

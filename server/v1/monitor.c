@@ -122,7 +122,7 @@ void v1_agent_monitor(struct http_request *request)
     stream->client.on_close = monitor_on_close;
     if (monitor == NULL || !monitor_add(monitor, &stream->client)) { /* NULL: the server stops. */
         free(stream);
-        http_reply_error(request, 503, "too many clients follow the log (limit: %d)",
+        http_reply_error(request, 503, "too many clients are streaming the log (limit: %d)",
                          MONITOR_CLIENTS_MAX);
         return;
     }

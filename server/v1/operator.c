@@ -367,7 +367,7 @@ static void health_on_answer(struct http_request *request, struct slice answer)
     struct buffer out = {0};
 
     if (!replica_health_decode(answer, &health)) {
-        http_reply_failure(request, 0, "the leader's answer is not understood");
+        http_reply_failure(request, 0, "cannot decode the leader's response");
         return;
     }
     buffer_append_char(&out, '{');
@@ -436,7 +436,7 @@ static void state_on_answer(struct http_request *request, struct slice answer)
     const char *leader = "";
 
     if (!replica_health_decode(answer, &health)) {
-        http_reply_failure(request, 0, "the leader's answer is not understood");
+        http_reply_failure(request, 0, "cannot decode the leader's response");
         return;
     }
     buffer_append_char(&out, '{');

@@ -150,7 +150,7 @@ static void snapshot_save(struct snapshot_request *snapshot)
                      &snapshot->meta, &snapshot->fd, &snapshot->bytes, &snapshot->err);
     if (snapshot->rc == SNAPSHOT_OK && snapshot->bytes > HTTP_ANSWER_BYTES_MAX) {
         snapshot->rc = errmsg_set(&snapshot->err, SNAPSHOT_EINVAL,
-                                  "the snapshot is larger than an answer can be");
+                                  "the snapshot exceeds the maximum size of an HTTP response");
     }
 }
 
@@ -199,7 +199,7 @@ static void snapshot_start(struct snapshot_request *snapshot, enum snapshot_step
     if (uv_queue_work(snapshot->v1->loop, &snapshot->work, snapshot_on_work, snapshot_work_done) !=
         0) {
         replica_store_release(snapshot->v1->replica);
-        snapshot_reply_error(snapshot, "cannot start a worker");
+        snapshot_reply_error(snapshot, "cannot start a worker thread");
     }
 }
 
@@ -227,7 +227,7 @@ static void restore_on_timer(uv_timer_t *timer)
 /* Has the servers drop the records that they have put aside; nothing else has changed. */
 static void restore_fail(struct snapshot_request *snapshot, const char *text)
 {
-    log_write(LOG_ERROR, SNAPSHOT_HTTP_LOG, "the snapshot was not restored: %s", text);
+    log_write(LOG_ERROR, SNAPSHOT_HTTP_LOG, "failed to restore the snapshot: %s", text);
     (void)snprintf(snapshot->failure, sizeof(snapshot->failure), "%s", text);
     if (snapshot->proposed == COMMAND_RESTORE_ABORT || snapshot_stopping(snapshot)) {
         snapshot_reply_error(snapshot, snapshot->failure);
@@ -305,7 +305,7 @@ static void restore_on_proposed(void *context, enum replica_error error,
     case COMMAND_RESTORE_BEGIN:
     case COMMAND_RESTORE_ADD:
         if (snapshot_stopping(snapshot)) {
-            snapshot_reply_error(snapshot, "the server stops");
+            snapshot_reply_error(snapshot, "the server is shutting down");
         } else {
             snapshot_start(snapshot, STEP_READ);
         }
@@ -370,7 +370,7 @@ static void snapshot_work_done(uv_work_t *work, int status)
             snapshot_reply_error(snapshot, snapshot->err.text);
         }
     } else if (snapshot_stopping(snapshot) && snapshot->step != STEP_SAVE) {
-        snapshot_reply_error(snapshot, "the server stops");
+        snapshot_reply_error(snapshot, "the server is shutting down");
     } else if (snapshot->step == STEP_SAVE) {
         snapshot_reply_saved(snapshot);
     } else if (snapshot->step == STEP_READ) {
@@ -378,12 +378,13 @@ static void snapshot_work_done(uv_work_t *work, int status)
     } else if (snapshot->import.had_acls && !snapshot->v1->config->acl.enabled &&
                !snapshot->may_open) {
         snapshot_reply_error(snapshot,
-                             "Consul has guarded this state with ACLs, and here it would be open: "
-                             "set acl.enabled, or restore with -without-acls (?without-acls)");
+                             "the snapshot comes from a Consul cluster with ACLs, but ACLs are "
+                             "disabled here, so its data would be unprotected: set acl.enabled, or "
+                             "restore with -without-acls (?without-acls)");
     } else if (!restore_fits(snapshot)) {
-        snapshot_reply_error(snapshot, "there is no room for the snapshot's state beside the "
-                                       "present one. Free disk space or raise "
-                                       "limits.state_max_size");
+        snapshot_reply_error(snapshot,
+                             "not enough space to store the snapshot's state alongside the current "
+                             "state. Free disk space or raise limits.state_max_size");
     } else {
         log_write(LOG_INFO, SNAPSHOT_HTTP_LOG, "restoring a snapshot: index=%llu records=%llu",
                   (unsigned long long)archive_meta(snapshot->archive)->index,
@@ -437,7 +438,7 @@ static void snapshot_on_fresh(void *context, enum replica_error error,
         return;
     }
     if (!replica_configuration(snapshot->v1->replica, &snapshot->configuration)) {
-        snapshot_reply_error(snapshot, "the servers are being changed, try again");
+        snapshot_reply_error(snapshot, "a Raft configuration change is in progress, try again");
         return;
     }
     snapshot->freshness = *freshness;
@@ -451,7 +452,7 @@ static void snapshot_handle(struct http_request *request)
     struct snapshot_request *snapshot;
 
     if (format.size > 0 && !slice_equal(format, SLICE_LITERAL("consul"))) {
-        http_reply_error(request, 400, "format must be consul, or be left out");
+        http_reply_error(request, 400, "format must be \"consul\" or omitted");
         return;
     }
     if (!http_check_datacenter(request, 0)) {

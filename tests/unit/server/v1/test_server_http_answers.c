@@ -151,8 +151,8 @@ static void an_operator_hears_why_the_leader_did_not(void **state)
         {"GET", "/v1/operator/autopilot/state", "", 500, "no such peer"},
     };
     static const struct answer_case garbled[] = {
-        {"GET", "/v1/operator/autopilot/health", "", 500, "not understood"},
-        {"GET", "/v1/operator/autopilot/state", "", 500, "not understood"},
+        {"GET", "/v1/operator/autopilot/health", "", 500, "cannot decode"},
+        {"GET", "/v1/operator/autopilot/state", "", 500, "cannot decode"},
     };
     struct http_fixture *fixture = *state;
 

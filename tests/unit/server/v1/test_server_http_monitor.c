@@ -366,7 +366,7 @@ static void only_so_many_may_follow_the_metrics(void **state)
     wait_for_streams(fixture, CLIENTS);
     stream(fixture, &last, STREAM);
     client_expect(fixture, &last, "HTTP/1.1 503 Service Unavailable\r\n", 1);
-    client_expect(fixture, &last, "too many clients follow the metrics (limit: 64)", 1);
+    client_expect(fixture, &last, "too many clients are streaming the metrics (limit: 64)", 1);
     client_close(&last);
     for (size_t i = 0; i < CLIENTS; i++) {
         client_close(&clients[i]);

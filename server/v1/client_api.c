@@ -1,9 +1,9 @@
-/* /v1/internal/...: what client agents ask their servers for, over the server port alone. Records
- * travel as the log's own commands: what the catalog has as those registrations that would build
- * it, each behind its size (u32, little-endian).
+/* Implements the /v1/internal/ endpoints, which client agents call through the server port only.
+ * Catalog data is sent as the registration commands that would recreate it, each preceded by its
+ * size as a little-endian u32.
  *
- * A token that nobody knows sees nothing: after a refusal the agent's DNS would go on naming the
- * last primary that it has heard of. */
+ * An unknown token gets an empty result instead of an error. After an error, the agent's DNS would
+ * keep returning the last primary that it knew. */
 
 #include "kv/catalog/catalog.h"
 #include "server/base/wall.h"
@@ -14,7 +14,8 @@
 
 enum { INTERNAL_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS };
 
-/* Appends a registration. `registration->checks` is what `scratch` holds. */
+/* Appends a registration with the checks in listing->scratch, unless ACLs hide it from the
+ * caller. */
 static void internal_put(struct listing *listing, struct catalog_registration *registration)
 {
     struct buffer *out = listing->out;
@@ -37,7 +38,8 @@ static void internal_put(struct listing *listing, struct catalog_registration *r
     }
 }
 
-/* Adds the checks of an instance; with `of_node` those of its node, too. */
+/* Collects an instance's checks in listing->scratch. If `of_node` is set, the node's checks are
+ * included. */
 static int internal_add_checks(struct listing *listing, struct catalog_registration *registration,
                                struct slice node, struct slice service_id, bool of_node)
 {
@@ -59,7 +61,8 @@ static int internal_add_checks(struct listing *listing, struct catalog_registrat
     return rc;
 }
 
-/* The highest index of the rights, and of the first `count` of nodes, services and checks. */
+/* Returns the highest index among the ACLs and the first `count` of these tables: nodes, services,
+ * checks. */
 static int internal_tables_index(struct store_txn *txn, size_t count, uint64_t *index)
 {
     int (*const of_tables[])(struct store_txn *, uint64_t *) = {
@@ -78,7 +81,7 @@ static int internal_tables_index(struct store_txn *txn, size_t count, uint64_t *
     return STORE_OK;
 }
 
-/* --- a node: itself with its checks, then its services with theirs --- */
+/* --- One node with its checks, followed by its services with their checks --- */
 
 static int internal_node_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
 {
@@ -92,7 +95,7 @@ static int internal_node_begin(struct http_request *request, struct store_txn *t
     struct catalog_node node;
     const int rc = catalog_node_find(txn, request->rest, &node);
 
-    /* Without the node there is nothing: no service has the empty name. */
+    /* For an unknown node, the scan finds nothing. */
     return rc == STORE_OK || rc == STORE_ENOTFOUND
                ? catalog_services_begin(scan, txn, rc == STORE_OK ? node.name : request->rest)
                : rc;
@@ -160,7 +163,7 @@ static void internal_node(struct http_request *request)
     }
 }
 
-/* --- a service: its instances, each with its node and all checks that count for it --- */
+/* --- The instances of one service, each with its node and all checks that affect it --- */
 
 static int internal_service_index(struct http_request *request, struct store_txn *txn,
                                   uint64_t *index)
@@ -208,7 +211,7 @@ static void internal_service(struct http_request *request)
     }
 }
 
-/* --- addresses: who has which, for names of addresses in DNS --- */
+/* --- The addresses of all nodes and services, for reverse DNS lookups --- */
 
 static int internal_addresses_index(struct http_request *request, struct store_txn *txn,
                                     uint64_t *index)
@@ -224,7 +227,8 @@ static int internal_addresses_begin(struct http_request *request, struct store_t
     return catalog_nodes_begin(scan, txn);
 }
 
-/* A node's name and address, and those of its services that have an address of their own. */
+/* Appends a node's name and address, followed by those of its services that have their own
+ * address. */
 static int internal_put_addresses(struct listing *listing)
 {
     struct catalog_scan scan;
@@ -280,7 +284,7 @@ static void internal_addresses(struct http_request *request)
     }
 }
 
-/* --- in JSON, for Consul's agents: their names of addresses, and their web page --- */
+/* --- JSON dumps for Consul's agents, which use them for reverse DNS and for their web UI --- */
 
 static int dump_services_begin(struct http_request *request, struct store_txn *txn,
                                struct catalog_scan *scan)
@@ -289,7 +293,8 @@ static int dump_services_begin(struct http_request *request, struct store_txn *t
     return catalog_services_begin(scan, txn, SLICE_EMPTY);
 }
 
-/* Every instance with its checks; or, flat, those with the address that the path names. */
+/* Appends the next instance with its checks. If the path names an address, appends only instances
+ * with that address, in the catalog's flat format. */
 static int dump_put_service(struct listing *listing)
 {
     const struct slice address = listing->request->rest;
@@ -311,7 +316,7 @@ static int dump_put_service(struct listing *listing)
     return STORE_OK;
 }
 
-/* The node's "Services" or "Checks". */
+/* Appends a node's "Checks" member if `checks` is set, and otherwise its "Services" member. */
 static int dump_put_parts(struct listing *listing, struct slice node, bool checks)
 {
     struct catalog_scan scan;
@@ -336,7 +341,8 @@ static int dump_put_parts(struct listing *listing, struct slice node, bool check
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
-/* Every node with all that it has, or the one that the path names. */
+/* Appends the next node with its services and checks. If the path names a node, all others are
+ * skipped. */
 static int dump_put_node(struct listing *listing)
 {
     const struct slice name = listing->request->rest;
@@ -349,7 +355,7 @@ static int dump_put_node(struct listing *listing)
     }
     listing_open(listing);
     catalog_json_node(out, &node, v1_of(listing->request)->config->datacenter);
-    out->size -= !out->failed; /* The object goes on. */
+    out->size -= !out->failed; /* Remove the closing brace to add more members. */
     rc = dump_put_parts(listing, node.name, false);
     rc = rc != STORE_OK ? rc : dump_put_parts(listing, node.name, true);
     buffer_append_char(out, '}');
@@ -389,7 +395,8 @@ static void internal_dump(struct http_request *request)
     }
 }
 
-/* An empty list. A blocking query waits for the service without a name, which never comes. */
+/* Returns an empty list. A blocking query watches the empty service name, so it waits until its
+ * timeout. */
 static void internal_nothing(struct http_request *request)
 {
     http_read_start(request, &(struct http_read_spec){.flags = INTERNAL_FLAGS,
@@ -398,9 +405,10 @@ static void internal_nothing(struct http_request *request)
                                                       .run = listing_run_none});
 }
 
-/* --- writing --- */
+/* --- Writing --- */
 
-/* Unlike other writes it tells a refusal, which will be one again, from a failure. */
+/* Unlike other writes, this distinguishes a rejected command (409), which a retry would not fix,
+ * from a failure (500). */
 static void internal_on_proposed(void *context, enum replica_error error,
                                  const struct command_result *result)
 {
@@ -438,8 +446,9 @@ static void internal_catalog(struct http_request *request)
     }
 }
 
-/* --- what only a client agent can tell the journal: that it stops, or that it was paused for
- * ?paused milliseconds, which ended ?ago milliseconds ago --- */
+/* Records an event in the journal that only a client agent knows about. With ?paused and ?ago, the
+ * agent stalled for `paused` milliseconds, ending `ago` milliseconds ago. Without them, the agent
+ * is stopping. */
 
 static void internal_note(struct http_request *request)
 {
@@ -460,7 +469,7 @@ static void internal_note(struct http_request *request)
     }
 }
 
-/* --- the rights of the request's own token, as rights_new takes them --- */
+/* Sends the permissions of the request's token, in the encoding that rights_new reads. */
 
 static void internal_rights(struct http_request *request)
 {

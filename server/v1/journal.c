@@ -7,13 +7,14 @@
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
-enum { JOURNAL_PIECE_ENTRIES = 4096 }; /* looked at in one go */
+enum { JOURNAL_PIECE_ENTRIES = 4096 }; /* maximum entries examined per chunk */
 
 struct journal_range {
     uint64_t now_ms, since_ms, until_ms, after;
 };
 
-/* A time, or a duration before now. `*ms` stays if the parameter is missing. */
+/* Parses a parameter that is a timestamp or a duration before now. If the parameter is missing,
+ * `*ms` is unchanged. */
 static bool range_time(const struct http_request *request, const char *name, uint64_t now_ms,
                        uint64_t *ms)
 {
@@ -57,9 +58,9 @@ static void journal_read(struct http_request *request, struct http_read_spec spe
     http_read_start(request, &spec);
 }
 
-/* --- entries --- */
+/* --- Journal entries --- */
 
-/* What a caller needs to learn of a key that it has not named. */
+/* Returns the permission that a caller needs to see a key that the request does not name. */
 static enum caller_access listing_access(const struct http_request *request)
 {
     return v1_of(request)->config->acl.key_list ? ACCESS_LIST : ACCESS_READ;
@@ -96,12 +97,14 @@ static bool journal_matches(const struct http_request *request, const struct jou
                              http_param_value(request, "kind"));
 }
 
-/* Appends the item that a record is, if it is wanted, and raises the piece's index by it. */
+/* A callback that appends a record's JSON to `item` if the record should be listed, and raises
+ * `*index` to the record's index. */
 typedef int (*table_item)(const struct http_request *request, struct store_txn *txn,
                           struct slice key, struct slice value, struct buffer *item,
                           uint64_t *index);
 
-/* Lists a table from the key in piece->last on. piece->name is empty until an item was listed. */
+/* Lists one chunk of a table, starting at the key in piece->last. piece->name serves as a flag that
+ * is empty until the first item has been listed. */
 static int table_piece(const struct http_request *request, struct store_txn *txn,
                        struct http_piece *piece, enum store_table table, table_item put)
 {
@@ -164,7 +167,7 @@ static int journal_piece(struct http_request *request, struct store_txn *txn,
     struct journal_range range;
     uint64_t key;
 
-    (void)range_parse(request, &range); /* journal_read has checked it. */
+    (void)range_parse(request, &range); /* journal_read has validated the range. */
     if (!piece->begun) {
         buffer_append_slice(&piece->last, journal_key_behind(range.after, range.since_ms, &key));
     }
@@ -180,9 +183,10 @@ static void journal_list(struct http_request *request)
     journal_read(request, (struct http_read_spec){.piece = journal_piece});
 }
 
-/* --- explanations --- */
+/* --- Explanations --- */
 
-/* The answer comes whole with the last piece: so nobody asks for its index alone. */
+/* Runs one step of an explanation. The whole response is written with the last chunk, so this is
+ * never called just for the index. */
 static int explain_piece(struct http_request *request, struct store_txn *txn,
                          struct http_piece *piece)
 {
@@ -191,7 +195,7 @@ static int explain_piece(struct http_request *request, struct store_txn *txn,
     struct journal_range range;
 
     replica_freshness(v1_of(request)->replica, &freshness);
-    (void)range_parse(request, &range); /* journal_read has checked it. */
+    (void)range_parse(request, &range); /* journal_read has validated the range. */
     const struct explain_question question = {.subject = subject == 'k'   ? JOURNAL_KEY
                                                          : subject == 'n' ? JOURNAL_NODE
                                                                           : JOURNAL_SERVICE,
@@ -218,7 +222,7 @@ static void journal_explain(struct http_request *request)
     }
 }
 
-/* --- for the page --- */
+/* --- Endpoints for the web UI --- */
 
 static void journal_vitals(struct http_request *request)
 {
@@ -270,7 +274,7 @@ static int locks_piece(struct http_request *request, struct store_txn *txn,
     return rc != STORE_OK ? rc : table_piece(request, txn, piece, STORE_SESSION_KEY, locks_item);
 }
 
-/* The keys that sessions hold, without a scan of all keys. */
+/* Lists the keys that are locked by sessions, without scanning all keys. */
 static void journal_locks(struct http_request *request)
 {
     struct http_read_spec spec = {.flags = HTTP_READ_INDEX_HEADERS, .piece = locks_piece};

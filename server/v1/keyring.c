@@ -1,5 +1,5 @@
-/* /v1/operator/keyring: the keys of all members, which are asked by gossip. There is one pool, so
- * that nothing is said of Consul's second one, between datacenters. */
+/* Implements /v1/operator/keyring, which lists and changes the gossip keys of all members through a
+ * gossip query. Proconsul has only a LAN pool, so responses have no entry for Consul's WAN pool. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -13,35 +13,37 @@
 #include "server/v1/v1.h"
 
 enum {
+    /* The largest allowed ?relay-factor. */
     KEYRING_FACTOR_MAX = 5,
-    KEYRING_SHOWN_MAX = 64,           /* different keys in one answer */
-    KEYRING_ERRORS_BYTES_MAX = 65536, /* of what members complain about */
-    KEYRING_GOSSIP_INTERVALS = 16,    /* how long Serf waits, for each digit of the member count */
-    KEYRING_TEXT_BYTES = 48,          /* a key in base64, and its end */
+    KEYRING_SHOWN_MAX = 64,           /* maximum distinct keys in one response */
+    KEYRING_ERRORS_BYTES_MAX = 65536, /* maximum total size of the members' error messages */
+    /* Serf's query timeout, in gossip intervals per digit of the member count */
+    KEYRING_GOSSIP_INTERVALS = 16,
+    KEYRING_TEXT_BYTES = 48, /* buffer size for a base64 key and its NUL */
 };
 
 struct keyring_shown {
     char text[KEYRING_TEXT_BYTES];
-    uint32_t members; /* that have it */
-    uint32_t primary; /* that encrypt with it */
+    uint32_t members; /* number of members that have the key */
+    uint32_t primary; /* number of members that use it as their primary key */
 };
 
-/* A request, until all members have responded or their time is over. */
+/* A request that waits until all members have responded or the query times out. */
 struct keyring_request {
-    LIST_ENTRY(keyring_request) entry; /* of v1->keyring_requests */
+    LIST_ENTRY(keyring_request) entry; /* link in v1->keyring_requests */
     struct http_request *request;
     uv_timer_t timer;
-    uint64_t ltime; /* of the query */
-    size_t members; /* that were alive when they were asked */
+    uint64_t ltime; /* the query's Lamport time, which identifies its responses */
+    size_t members; /* number of members alive when the query was sent */
     size_t responses;
     size_t failures;
-    struct buffer errors; /* as lines of Consul's answer */
+    struct buffer errors; /* the members' errors, formatted as in Consul's response */
     size_t error_count;
     size_t shown_count;
-    struct keyring_shown shown[KEYRING_SHOWN_MAX]; /* in order */
+    struct keyring_shown shown[KEYRING_SHOWN_MAX]; /* sorted by key */
 };
 
-/* --- answering --- */
+/* --- The HTTP response --- */
 
 static void keyring_put_keys(struct buffer *out, const struct keyring_request *asked,
                              const char *name, bool primary)
@@ -100,13 +102,13 @@ static void keyring_on_timer(uv_timer_t *timer)
     struct keyring_request *asked = timer->data;
     struct http_conn *conn = asked->request->conn;
 
-    asked->ltime = 0; /* Responses that come while the answer is sent are nobody's. */
+    asked->ltime = 0; /* Ignore member responses that arrive from now on. */
     http_conn_enter(conn);
     keyring_reply(asked);
     http_conn_leave(conn);
 }
 
-/* --- what members say --- */
+/* --- Responses from members --- */
 
 static void keyring_note_error(struct keyring_request *asked, struct slice name, struct slice text)
 {
@@ -117,7 +119,7 @@ static void keyring_note_error(struct keyring_request *asked, struct slice name,
     }
 }
 
-/* NULL: there are too many. */
+/* Finds or adds the entry for a key. Returns NULL if the key is too long or the table is full. */
 static struct keyring_shown *keyring_find(struct keyring_request *asked, struct slice key)
 {
     char text[KEYRING_TEXT_BYTES];
@@ -190,12 +192,13 @@ void v1_keyring_hear(struct v1 *v1, const struct gossip_event *event)
         keyring_note_keys(asked, &response);
     }
     if (asked->responses >= asked->members) {
-        /* Not from here: gossip is at work, and the client's next request may need it. */
+        /* Respond from a timer. This function runs inside gossip code, and the client's next
+         * request could re-enter that code. */
         (void)uv_timer_start(&asked->timer, keyring_on_timer, 0, 0);
     }
 }
 
-/* --- asking --- */
+/* --- Sending the query --- */
 
 static void keyring_on_closed(uv_handle_t *handle)
 {
@@ -247,7 +250,7 @@ static void keyring_ask(struct http_request *request, struct slice key, uint32_t
         return;
     }
     asked->request = request;
-    (void)uv_timer_init(v1->loop, &asked->timer); /* Never fails. */
+    (void)uv_timer_init(v1->loop, &asked->timer); /* This cannot fail. */
     asked->timer.data = asked;
     LIST_INSERT_HEAD(&v1->keyring_requests, asked, entry);
     request->state = asked;
@@ -262,7 +265,7 @@ static void keyring_ask(struct http_request *request, struct slice key, uint32_t
     buffer_deinit(&payload);
 }
 
-/* False: it has answered. */
+/* Parses ?relay-factor. On failure, sends an error response and returns false. */
 static bool keyring_read_relay(struct http_request *request, uint32_t *out)
 {
     const struct slice text = http_param_value(request, "relay-factor");
@@ -299,7 +302,7 @@ static bool keyring_read_relay(struct http_request *request, uint32_t *out)
     return false;
 }
 
-/* False: it has answered. */
+/* Validates ?local-only. On failure, sends an error response and returns false. */
 static bool keyring_check_local(struct http_request *request)
 {
     static const char *const words[] = {"1", "t", "T", "TRUE",  "true",  "True",
@@ -331,7 +334,8 @@ static bool keyring_check_local(struct http_request *request)
     return false;
 }
 
-/* The body's Key, in base64. False: it has answered. */
+/* Appends the body's "Key" to `out`, still in base64. On failure, sends an error response and
+ * returns false. */
 static bool keyring_read_body(struct http_request *request, struct buffer *out)
 {
     static const struct json_field fields[] = {{"Key", JSON_FIELD_STRING, 0}};
@@ -353,7 +357,8 @@ static bool keyring_read_body(struct http_request *request, struct buffer *out)
     return read;
 }
 
-/* False: it has answered, with the 500 that Consul has here. */
+/* Checks the caller's keyring permission. If it is missing, sends an error response and returns
+ * false. As in Consul, a valid token without the permission gets a 500. */
 static bool keyring_check_caller(struct http_request *request)
 {
     const bool reads = request->method == HTTP_METHOD_GET;

@@ -1,4 +1,5 @@
-/* /v1/kv: Consul's checks, in its order, entries as JSON, listings, and commands. */
+/* Implements /v1/kv/: reads, listings and writes. Requests are validated in the same order as in
+ * Consul. */
 
 #include <assert.h>
 #include <string.h>
@@ -9,7 +10,7 @@
 #include "server/state/authorize.h"
 #include "server/v1/v1.h"
 
-/* --- checks --- */
+/* --- Validation --- */
 
 static bool kv_check_key(struct http_request *request)
 {
@@ -39,7 +40,8 @@ static bool kv_check_conflict(struct http_request *request, const char *const *n
     return false;
 }
 
-/* Reads a number; 0 without the parameter. False: it is empty or malformed, and it has answered. */
+/* Parses a numeric parameter, which defaults to 0. If it is empty or malformed, sends an error
+ * response and returns false. */
 static bool kv_check_number(struct http_request *request, const char *name, uint64_t *out)
 {
     struct errmsg err;
@@ -84,7 +86,7 @@ static bool kv_check(struct http_request *request)
     return false;
 }
 
-/* --- reading --- */
+/* --- Reading --- */
 
 void v1_put_kv_entry(struct buffer *out, const struct kv_entry *entry)
 {
@@ -136,7 +138,7 @@ static int kv_run_get(struct http_request *request, struct store_txn *txn,
     }
     result->index = entry.modify_index;
     if (http_has_param(request, "raw")) {
-        /* Keeps a browser from showing the value as a page (CVE-2020-25864). */
+        /* These headers stop a browser from rendering the value as a web page (CVE-2020-25864). */
         result->content_type = "text/plain";
         http_add_header(request, "X-Content-Type-Options", "nosniff");
         http_add_header(request, "Content-Security-Policy", "sandbox");
@@ -149,7 +151,7 @@ static int kv_run_get(struct http_request *request, struct store_txn *txn,
     return 0;
 }
 
-/* Whether the piece is full: of entries read, or of JSON. */
+/* Returns whether the chunk has reached its limit on entries read or on JSON bytes. */
 static bool kv_piece_full(const struct http_piece *piece, const struct kv_list *list,
                           size_t began_bytes)
 {
@@ -157,7 +159,7 @@ static bool kv_piece_full(const struct http_piece *piece, const struct kv_list *
            (piece->out != NULL && piece->out->size - began_bytes >= HTTP_PIECE_BYTES);
 }
 
-/* Reads on for the index of the listing, when all entries are listed. */
+/* After all entries have been listed, continues reading to determine the listing's index. */
 static int kv_piece_index(struct http_request *request, struct store_txn *txn,
                           struct http_piece *piece)
 {
@@ -168,7 +170,7 @@ static int kv_piece_index(struct http_request *request, struct store_txn *txn,
     return kv_list_index(txn, request->rest, &piece->last, &piece->index, &piece->done);
 }
 
-/* Lists entries until the piece is full. */
+/* Lists entries until the chunk is full. */
 static int kv_piece_list_entries(struct http_request *request, struct store_txn *txn,
                                  struct http_piece *piece)
 {
@@ -288,7 +290,7 @@ static void kv_read(struct http_request *request)
     http_read_start(request, &spec);
 }
 
-/* --- writing --- */
+/* --- Writing --- */
 
 static void kv_propose(struct http_request *request, enum command_kv_verb verb, uint64_t flags,
                        uint64_t cas, const struct uuid *session)
@@ -303,7 +305,8 @@ static void kv_propose(struct http_request *request, enum command_kv_verb verb, 
     http_write_start(request, buffer_slice(command), NULL);
 }
 
-/* Reads the session of ?acquire and ?release. False: it has answered. */
+/* Parses the session ID in ?acquire or ?release. Returns false if a response has been sent
+ * instead. */
 static bool kv_lock_session(struct http_request *request, const char *name, bool acquire,
                             struct uuid *session)
 {
@@ -321,7 +324,7 @@ static bool kv_lock_session(struct http_request *request, const char *name, bool
     if (uuid_parse(id, session)) {
         return true;
     }
-    /* No session can have such an id. */
+    /* The ID is not a UUID, so no such session exists. */
     if (acquire) {
         http_reply_error(request, 500, "invalid session \"%.*s\"", (int)id.size, id.data);
     } else {

@@ -1,3 +1,5 @@
+/* Writes catalog and health listings in chunks, and applies their filters and sort order. */
+
 #include "server/v1/listing.h"
 
 #include <assert.h>
@@ -12,9 +14,9 @@
 
 #define NS_PER_US 1000U
 
-enum { LISTING_CLOCK_COUNT = 8 }; /* records between two readings of the clock */
+enum { LISTING_CLOCK_COUNT = 8 }; /* number of records between clock checks */
 
-/* --- orders: a heap, so that no step takes long --- */
+/* --- Sort order. A heap spreads the work of sorting, so that no single step takes long. --- */
 
 struct listing_entry {
     double distance;
@@ -23,8 +25,8 @@ struct listing_entry {
 };
 
 struct listing_order {
-    bool complete;         /* all records were added; now they are taken out */
-    struct buffer entries; /* struct listing_entry each; the first is the least */
+    bool complete;         /* set once all records have been added */
+    struct buffer entries; /* a min-heap of struct listing_entry */
     struct buffer texts;
 };
 
@@ -62,7 +64,7 @@ static struct slice entry_text(const struct listing_order *order, const struct l
     return slice_from(order->texts.data + entry->text, entry->size);
 }
 
-/* Records of equal distance keep the order of the scan, which is the byte order of their keys. */
+/* Orders by distance and then by key, so that records at equal distance stay in scan order. */
 static bool entry_before(const struct listing_order *order, const struct listing_entry *a,
                          const struct listing_entry *b)
 {
@@ -134,7 +136,7 @@ bool listing_order_next(struct listing_order *order, struct slice *text)
     return true;
 }
 
-/* --- elements --- */
+/* --- Elements --- */
 
 void listing_open(struct listing *listing)
 {
@@ -156,8 +158,8 @@ void listing_drop(struct listing *listing)
     listing->out->size = listing->start;
 }
 
-/* Nodes without a coordinate come last. A node is next to itself, though what it has measured of
- * itself may say that others are nearer. */
+/* Returns the distance of `node` from the ?near node. Nodes without a coordinate sort last. The
+ * ?near node always sorts first, although the coordinate formula could rank other nodes closer. */
 static double listing_distance(const struct listing *listing, struct slice node)
 {
     struct coordinate to;
@@ -181,7 +183,7 @@ void listing_close(struct listing *listing, struct slice node, struct slice serv
         listing_drop(listing);
         return;
     }
-    /* With an order, the first reading has filtered. */
+    /* A sorted listing applies the filter only in its first pass. */
     if (listing->order == NULL || listing->ordering) {
         listing_filter_from(listing->request, out, listing->start, listing->object);
     }
@@ -210,7 +212,7 @@ void listing_put_check(struct listing *listing, const struct catalog_check *chec
                                                                                       check);
 }
 
-/* --- pieces --- */
+/* --- Chunks --- */
 
 bool listing_full(struct listing *listing)
 {
@@ -219,7 +221,7 @@ bool listing_full(struct listing *listing)
         listing->out->size - listing->began_bytes >= HTTP_PIECE_BYTES) {
         return true;
     }
-    /* Only a filter can take long for one record: then read the clock each time. */
+    /* A filter can be slow on a single record, so with a filter the clock is checked every time. */
     if (listing->count % LISTING_CLOCK_COUNT != 1 && listing->request->filter == NULL) {
         return false;
     }
@@ -235,7 +237,7 @@ int listing_pause(struct http_piece *piece, struct slice key)
 {
     buffer_clear(&piece->last);
     buffer_append_slice(&piece->last, key);
-    buffer_append_char(&piece->last, '\0'); /* The next possible key in byte order. */
+    buffer_append_char(&piece->last, '\0'); /* This is the next possible key in byte order. */
     return piece->last.failed ? STORE_ENOMEM : STORE_OK;
 }
 
@@ -244,7 +246,8 @@ int listing_resume(struct http_piece *piece, struct catalog_scan *scan)
     return piece->last.size == 0 ? STORE_OK : catalog_scan_seek(scan, buffer_slice(&piece->last));
 }
 
-/* Reads ?near. Without it, or when its node has no coordinate, the order of the scan stays. */
+/* Sets up sorting for ?near. The listing stays in scan order if the parameter is missing or its
+ * node has no coordinate. */
 static int listing_find_near(struct listing *listing)
 {
     struct http_piece *piece = listing->piece;
@@ -286,14 +289,14 @@ static int listing_end(struct listing *listing, const struct listing_source *sou
     if (piece->begun) {
         buffer_append_char(piece->out, source->by_name ? '}' : ']');
     } else if (source->null && http_param_value(listing->request, "filter").size == 0) {
-        buffer_append_text(piece->out, "null"); /* Consul has a nil slice then. */
+        buffer_append_text(piece->out, "null"); /* Consul encodes a nil slice here. */
     } else {
         buffer_append_text(piece->out, source->by_name ? "{}" : "[]");
     }
     return STORE_OK;
 }
 
-/* Reads in the order of the scan, from where the last piece ended. */
+/* Reads records in scan order, starting where the previous chunk ended. */
 static int listing_put_scanned(struct listing *listing, const struct listing_source *source)
 {
     int rc = listing_resume(listing->piece, &listing->scan);
@@ -310,7 +313,7 @@ static int listing_put_scanned(struct listing *listing, const struct listing_sou
     return rc == STORE_ENOTFOUND ? listing_end(listing, source) : rc;
 }
 
-/* Reads record by record in the order that was found. */
+/* Reads records one by one in sorted order. */
 static int listing_put_ordered(struct listing *listing, const struct listing_source *source)
 {
     struct slice key;
@@ -322,7 +325,8 @@ static int listing_put_ordered(struct listing *listing, const struct listing_sou
             rc = source->put(listing);
         }
         if (rc != STORE_OK) {
-            /* All pieces read one snapshot, and it was there. */
+            /* The record must exist: the first pass found it, and all chunks read the same
+             * snapshot. */
             return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
         }
         if (listing_full(listing)) {
@@ -336,7 +340,8 @@ bool listing_is_waited_for(
     struct http_request *request, struct store_txn *txn, struct http_piece *piece,
     int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index), int *rc)
 {
-    assert(piece->out != NULL); /* Only listings whose index is not known are read without `out`. */
+    /* `out` is NULL only for listings that compute their index by scanning. */
+    assert(piece->out != NULL);
     *rc = STORE_OK;
     if (piece->indexed) {
         return false;
@@ -374,7 +379,7 @@ int listing_piece(struct http_request *request, struct store_txn *txn, struct ht
     return rc;
 }
 
-/* --- instances of one service --- */
+/* --- Instances of one service --- */
 
 int listing_instances_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
 {
@@ -413,7 +418,7 @@ static int listing_run_indexed(struct http_request *request, struct store_txn *t
 {
     (void)request;
     buffer_append_text(&result->body, "[]");
-    /* The index of a service that has no instance. */
+    /* Use the index of a service that has no instances. */
     return catalog_index_service(txn, SLICE_EMPTY, &result->index);
 }
 
@@ -433,28 +438,28 @@ void listing_start_none(struct http_request *request, unsigned flags, bool index
     struct buffer none = {0};
 
     if (!caller_may(&request->caller, RESOURCE_SERVICE, request->rest, ACCESS_READ)) {
-        buffer_append_text(&none, "[]"); /* Consul does not read at all then. */
+        buffer_append_text(&none, "[]"); /* Consul does not read the state in this case. */
         http_reply_buffer(request, 200, "application/json",
                           &(struct http_meta){.index = true, .effective = "leader"}, &none);
         buffer_deinit(&none);
         return;
     }
     spec.watches[spec.watch_count++].topic =
-        STORE_TOPIC_SERVICE; /* The one without a name: never. */
+        STORE_TOPIC_SERVICE; /* The empty name never changes. */
     http_read_start(request, &spec);
 }
 
-/* --- what blocking queries wait for --- */
+/* --- Watches for blocking queries --- */
 
 void listing_watch(struct http_read_spec *spec, enum store_topic topic)
 {
     assert(spec->watch_count < HTTP_WATCHES_MAX);
     spec->watches[spec->watch_count].topic = topic;
-    spec->watches[spec->watch_count].prefix = true; /* The empty one: every key. */
+    spec->watches[spec->watch_count].prefix = true; /* The empty prefix matches every key. */
     spec->watch_count++;
 }
 
-/* The state is the name in lower case, which is the key of the watches. */
+/* Frees request->state, which holds the lower-case name that the watches use as their key. */
 static void listing_free_key(struct http_request *request)
 {
     struct buffer *key = request->state;
@@ -491,7 +496,7 @@ bool listing_watch_named(struct http_request *request, struct http_read_spec *sp
     return true;
 }
 
-/* --- parameters that choose what is listed --- */
+/* --- Parameters that select records --- */
 
 static bool listing_pair_in(struct strings pairs, struct slice key, struct slice value)
 {
@@ -581,7 +586,7 @@ void listing_filter_from(const struct http_request *request, struct buffer *out,
     }
 }
 
-/* --- names --- */
+/* --- Name lookups --- */
 
 bool v1_is_stored(const struct http_request *request, enum caller_resource resource,
                   struct slice name)

@@ -1,12 +1,12 @@
 #ifndef SERVER_V1_LISTING_H
 #define SERVER_V1_LISTING_H
 
-/* JSON arrays of catalog records, read in pieces of bounded time, for the listings of catalog and
- * health. Elements that do not pass the request's filter are left out.
+/* Builds the JSON arrays of the catalog and health endpoints. A listing is read in chunks, each of
+ * which takes bounded time. Elements that do not match the request's filter are omitted.
  *
- * With ?near the elements are sorted by the distance of their nodes. Then the records are read
- * twice: first all of them, of which only distance and key are kept, then one by one in that
- * order. */
+ * With ?near, elements are sorted by the distance of their nodes, which takes two passes. The first
+ * pass collects each record's distance and key, and the second reads the records in sorted order.
+ * Functions that return int return STORE_OK or a store error. */
 
 #include "kv/catalog/catalog.h"
 #include "kv/catalog/catalog_health.h"
@@ -15,9 +15,9 @@
 #include "server/state/coordinate.h"
 
 enum {
-    LISTING_PIECE_COUNT_MAX = 2048,            /* records that one piece reads, */
-    LISTING_PIECE_US_MAX = 1000,               /* and for how long; one record may take longer */
-    LISTING_ORDER_BYTES_MAX = 64 * 1024 * 1024 /* of distances and keys in an order */
+    LISTING_PIECE_COUNT_MAX = 2048,            /* maximum records read per chunk */
+    LISTING_PIECE_US_MAX = 1000,               /* time limit per chunk, checked between records */
+    LISTING_ORDER_BYTES_MAX = 64 * 1024 * 1024 /* maximum memory for sorting one listing */
 };
 
 struct listing_order;
@@ -26,113 +26,130 @@ struct listing {
     struct http_request *request;
     struct store_txn *txn;
     struct http_piece *piece;
-    struct buffer *out; /* the piece's */
+    struct buffer *out; /* the chunk's output buffer */
     struct catalog_scan scan;
-    struct listing_order *order; /* the piece's; NULL: the elements come in the order of the scan */
-    bool ordering;               /* reads the distances; nothing is listed yet */
-    struct coordinate from;      /* of the node that ?near names */
-    size_t start;                /* of the current element in `out`, with its comma */
-    size_t object;               /* of the current element itself */
-    /* What the bounds of the piece are measured from. */
+    struct listing_order *order; /* owned by `piece`; NULL if the listing is in scan order */
+    bool ordering; /* set during the first pass, which collects distances and lists nothing */
+    struct coordinate from; /* the coordinate of the ?near node */
+    size_t start;           /* offset in `out` of the current element's separator */
+    size_t object;          /* offset in `out` of the current element's object */
+    /* These fields track the chunk's size, record count and deadline. */
     size_t began_bytes;
     size_t count;
     uint64_t until_ns;
-    /* For the source: lasts as long as the piece. */
+    /* Scratch space for the source's callbacks. It is freed at the end of each chunk. */
     struct buffer scratch;
     struct catalog_health health;
 };
 
-/* What to list, and how. */
+/* Describes the records of a listing and its output format. */
 struct listing_source {
     int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index);
     int (*begin)(struct http_request *request, struct store_txn *txn, struct catalog_scan *scan);
-    /* Reads the scan's next record, and appends it if it is wanted: listing_open, the object,
-     * listing_close. STORE_ENOTFOUND at the end. */
+    /* Reads the scan's next record. To list it, the callback calls listing_open, appends the object
+     * and calls listing_close. Returns STORE_ENOTFOUND at the end of the scan. */
     int (*put)(struct listing *listing);
-    bool by_name; /* an object instead of an array: listing_open_member */
-    bool null;    /* "null" instead of an empty array, unless there is a filter */
-    bool fixed;   /* ?near has no effect */
-    bool bare;    /* no JSON: what `put` appends is all there is */
+    bool by_name; /* Write an object instead of an array, using listing_open_member. */
+    bool null;    /* Write null instead of an empty array, unless there is a filter. */
+    bool fixed;   /* Ignore ?near. */
+    bool bare;    /* Write only what `put` appends, without JSON brackets. */
 };
 
-/* For http_read_spec.piece. A query that will go on waiting reads only the index. */
+/* Writes the next chunk of a listing, for use in an http_read_spec.piece callback. For a blocking
+ * query that will keep waiting, it reads only the index. */
 int listing_piece(struct http_request *request, struct store_txn *txn, struct http_piece *piece,
                   const struct listing_source *source);
 
-/* For pieces without a source: the first one reads the index. True: the request goes on waiting, or
- * the read failed, and the piece returns `*rc`. */
+/* Reads the index on the first chunk, for callbacks that do not use a listing_source. Returns true
+ * if the query will keep waiting or the read failed. The callback must then return `*rc`. */
 bool listing_is_waited_for(
     struct http_request *request, struct store_txn *txn, struct http_piece *piece,
     int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index), int *rc);
 
-/* Bracket an element, whose object the caller appends to listing->out; listing_drop takes it back.
- * `node` and `service` (a name, or empty) are whose it is: it is left out unless the caller sees
- * them. */
+/* Starts an array element. The caller appends the object to listing->out, and then calls
+ * listing_close or listing_drop. */
 void listing_open(struct listing *listing);
+/* Like listing_open, but starts the object member `name`. */
 void listing_open_member(struct listing *listing, struct slice name);
+/* Finishes the current element, which belongs to `node` and to the service named `service` (empty
+ * for none). The element is removed if ACLs hide these or it does not match the filter. An error
+ * sets `listing->out->failed`. */
 void listing_close(struct listing *listing, struct slice node, struct slice service);
+/* Removes the current element from the output. */
 void listing_drop(struct listing *listing);
 
-/* Append the record in the form that the asker wants (http_is_call). */
+/* Appends a service in the format that the client expects, which differs between HTTP and RPC (see
+ * http_is_call). */
 void listing_put_service(struct listing *listing, const struct catalog_service *service);
+/* Appends a check in the format that the client expects, like listing_put_service. */
 void listing_put_check(struct listing *listing, const struct catalog_check *check);
 
-/* For pieces without a source, after each record: whether the piece has reached a bound. */
+/* Counts one record and returns whether the chunk has reached a limit. Callbacks that do not use a
+ * listing_source call it after each record. */
 bool listing_full(struct listing *listing);
-/* Keeps that the piece ends behind `key`; listing_resume goes on there. STORE_ENOMEM without
+/* Records that the next chunk starts after `key`, which is copied. Returns STORE_ENOMEM when out of
  * memory. */
 int listing_pause(struct http_piece *piece, struct slice key);
+/* Moves `scan` to the position recorded by listing_pause. Does nothing on the first chunk. */
 int listing_resume(struct http_piece *piece, struct catalog_scan *scan);
 
-/* --- instances of the service that request->rest names --- */
+/* --- Instances of the service named by request->rest --- */
 
-/* For a listing_source. */
+/* A listing_source.index callback that reads the service's index. */
 int listing_instances_index(struct http_request *request, struct store_txn *txn, uint64_t *index);
+/* A listing_source.begin callback that starts a scan of the service's instances. */
 int listing_instances_begin(struct http_request *request, struct store_txn *txn,
                             struct catalog_scan *scan);
-/* Reads the next instance. `*wanted`: it matches every `tag` and `node-meta` parameter. */
+/* Reads the next instance and its node, both borrowed from the transaction. Sets `*wanted` if they
+ * match every `tag` and `node-meta` parameter. Returns STORE_ENOTFOUND at the end. */
 int listing_instance_next(struct listing *listing, struct catalog_service *service,
                           struct catalog_node *node, bool *wanted);
-/* Starts to read such a listing, when all parameters were checked. `topic` says what of the service
- * a blocking query waits for. Uses request->state. */
+/* Starts a listing of the service's instances, after the caller has validated the parameters. A
+ * blocking query watches `topic` for this service. It uses request->state and sends the response,
+ * including any error. */
 void listing_start_service(struct http_request *request, unsigned flags, enum store_topic topic,
                            int (*piece)(struct http_request *request, struct store_txn *txn,
                                         struct http_piece *piece));
-/* The same for a kind of instances that does not exist here. `indexed`: the answer has the index of
- * the services. */
+/* Like listing_start_service, but returns an empty list, for kinds of instances that Proconsul does
+ * not have. If `indexed` is set, the response carries the index of a service without instances. */
 void listing_start_none(struct http_request *request, unsigned flags, bool indexed);
 
-/* For http_read_spec.run: an empty list. */
+/* An http_read_spec.run callback that writes an empty list. Always returns STORE_OK. */
 int listing_run_none(struct http_request *request, struct store_txn *txn,
                      struct http_read_result *result);
 
-/* Makes the read wait for any change of the topic. */
+/* Makes a blocking query wake up on any change in `topic`. `spec` must have a free watch slot. */
 void listing_watch(struct http_read_spec *spec, enum store_topic topic);
-/* For changes of what request->rest names. Uses request->state. False: without memory; it has
- * answered. */
+/* Makes a blocking query wake up on changes in `topic` to the name in request->rest. It uses
+ * request->state. When out of memory, sends an error response and returns false. */
 bool listing_watch_named(struct http_request *request, struct http_read_spec *spec,
                          enum store_topic topic);
 
-/* Sorts texts by distance, then by their bytes. NULL without memory. */
+/* Creates a priority queue that sorts strings by distance and then bytewise. The caller frees it
+ * with listing_order_free. Returns NULL when out of memory. */
 struct listing_order *listing_order_new(void);
+/* Frees a struct listing_order. Accepts NULL. */
 void listing_order_free(void *order);
-/* STORE_ENOMEM without memory, or beyond LISTING_ORDER_BYTES_MAX. */
+/* Adds a copy of `text`. Returns STORE_ENOMEM when out of memory or if the queue would exceed
+ * LISTING_ORDER_BYTES_MAX. */
 int listing_order_add(struct listing_order *order, double distance, struct slice text);
-/* Removes the first text, which stays valid until the next addition. False: there is none. */
+/* Removes the first string and stores it in `*text`, which is valid until the next
+ * listing_order_add or listing_order_free. Returns false if the queue is empty. */
 bool listing_order_next(struct listing_order *order, struct slice *text);
 
-/* --- parameters that choose what is listed --- */
+/* --- Parameters that select records --- */
 
-/* Whether every `node-meta=key:value` parameter matches; and every `tag` parameter, without
- * case. */
+/* Returns whether `meta` contains the pair of every `node-meta=key:value` parameter. */
 bool listing_meta_matches(const struct http_request *request, struct strings meta);
+/* Returns whether `tags` contains the value of every `tag` parameter, ignoring case. */
 bool listing_tags_match(const struct http_request *request, struct strings tags);
 
-/* Reads the `filter` parameter, if there is one. False: it is malformed, and was answered, with
- * `index_headers` in the form that errors of the catalog have. */
+/* Compiles ?filter, if present, into request->filter, which the request owns. If the filter is
+ * invalid, sends an error response and returns false. `index_headers` adds the index headers that
+ * Consul's catalog errors have. */
 bool listing_filter_begin(struct http_request *request, enum filter_kind kind, bool index_headers);
-/* Matches the object that begins at `object` and ends `out` with the filter. If it does not pass,
- * cuts `out` to `start`. */
+/* Applies the request's filter to the JSON object that extends from offset `object` to the end of
+ * `out`. If the object does not match, truncates `out` to `start`. */
 void listing_filter_from(const struct http_request *request, struct buffer *out, size_t start,
                          size_t object);
 

@@ -1,4 +1,4 @@
-/* /v1/agent/metrics: all metrics, as JSON or for Prometheus. */
+/* Implements /v1/agent/metrics, which returns all metrics as JSON or in Prometheus format. */
 
 #include "server/v1/agent.h"
 #include "server/v1/v1.h"

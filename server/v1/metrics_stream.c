@@ -1,16 +1,17 @@
-/* /v1/agent/metrics/stream: an answer without end, to which each interval adds its metrics as a
- * line of JSON (Consul 1.11 and later). */
+/* Implements /v1/agent/metrics/stream (Consul 1.11 and later), an endless response with one line of
+ * JSON per metrics interval. */
 
 #include <stdlib.h>
 
 #include "server/v1/agent.h"
 #include "server/v1/v1.h"
 
+/* The maximum number of clients that can stream the metrics at once. */
 enum { METRICS_STREAMS_MAX = 64 };
 
 struct metrics_stream {
     struct http_follow follow;
-    LIST_ENTRY(metrics_stream) entry; /* of v1->metrics_streams */
+    LIST_ENTRY(metrics_stream) entry; /* link in v1->metrics_streams */
     bool listed;
 };
 
@@ -78,7 +79,7 @@ void v1_metrics_turned(struct v1 *v1)
     buffer_append_char(&line, '\n');
     for (struct metrics_stream *stream = LIST_FIRST(&v1->metrics_streams);
          stream != NULL && !line.failed; stream = next) {
-        /* Sending may close the connection, and free the stream. */
+        /* Sending may close the connection and free the stream, so get the next one first. */
         next = LIST_NEXT(stream, entry);
         (void)http_follow_send(&stream->follow, buffer_slice(&line));
     }

@@ -1,4 +1,4 @@
-/* /v1/agent/monitor: an answer without end, to which each event of the log adds a line. */
+/* Implements /v1/agent/monitor, an endless response with one line per log event. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -10,7 +10,7 @@
 #include "server/v1/v1.h"
 
 struct monitor_stream {
-    struct monitor_client client; /* first: see monitor_stream_of */
+    struct monitor_client client; /* must be the first field; see monitor_stream_of */
     struct http_follow follow;
     bool json;
 };
@@ -21,7 +21,7 @@ static struct monitor_stream *monitor_stream_of(struct monitor_client *client)
     return (struct monitor_stream *)(void *)client;
 }
 
-/* --- lines --- */
+/* --- Sending log lines --- */
 
 static void monitor_on_event(struct monitor_client *client, const struct log_event *event)
 {
@@ -60,7 +60,7 @@ static void monitor_on_dropped(struct monitor_client *client, uint64_t count)
     monitor_on_event(client, &event);
 }
 
-/* --- life --- */
+/* --- Starting and ending a stream --- */
 
 static void monitor_forget(struct http_request *request)
 {
@@ -83,7 +83,7 @@ static void monitor_on_close(struct monitor_client *client)
     http_follow_end(&monitor_stream_of(client)->follow);
 }
 
-/* Reads ?loglevel. False: it has answered. */
+/* Parses ?loglevel. On failure, sends an error response and returns false. */
 static bool monitor_parse_level(struct http_request *request, enum log_level *level)
 {
     const struct slice text = http_param_value(request, "loglevel");
@@ -120,7 +120,8 @@ void v1_agent_monitor(struct http_request *request)
     stream->client.on_event = monitor_on_event;
     stream->client.on_dropped = monitor_on_dropped;
     stream->client.on_close = monitor_on_close;
-    if (monitor == NULL || !monitor_add(monitor, &stream->client)) { /* NULL: the server stops. */
+    /* The monitor is NULL during shutdown. */
+    if (monitor == NULL || !monitor_add(monitor, &stream->client)) {
         free(stream);
         http_reply_error(request, 503, "too many clients are streaming the log (limit: %d)",
                          MONITOR_CLIENTS_MAX);

@@ -1,4 +1,5 @@
-/* /v1/operator: the servers of the cluster, autopilot, leadership, usage. */
+/* Implements the /v1/operator/ endpoints for Raft peers, leadership transfer, autopilot and
+ * usage. */
 
 #include <assert.h>
 #include <inttypes.h>
@@ -40,14 +41,14 @@ static void operator_reply(struct http_request *request, int status, struct buff
     buffer_deinit(&pretty);
 }
 
-/* --- requests that the leader answers --- */
+/* --- Requests that the leader handles --- */
 
 struct operator_asked {
     void (*done)(struct http_request *request, struct slice answer);
 };
 
-/* request->state says how the handler goes on. It is a struct with a function pointer, since C does
- * not convert a function pointer to void *. */
+/* Receives the leader's result and calls the continuation in request->state. The continuation is
+ * wrapped in a struct because C cannot convert a function pointer to void *. */
 static void operator_on_answer(void *context, const char *failure, struct slice answer)
 {
     struct http_request *request = context;
@@ -74,7 +75,7 @@ static void operator_ask(struct http_request *request, enum replica_operation op
     replica_operate(v1_of(request)->replica, operation, argument, operator_on_answer, request);
 }
 
-/* --- the Raft configuration --- */
+/* --- The Raft configuration --- */
 
 static int raft_run_configuration(struct http_request *request, struct store_txn *txn,
                                   struct http_read_result *result)
@@ -149,7 +150,7 @@ static void raft_transfer_leader(struct http_request *request)
     }
 }
 
-/* --- autopilot's configuration --- */
+/* --- The autopilot configuration --- */
 
 static int autopilot_run_configuration(struct http_request *request, struct store_txn *txn,
                                        struct http_read_result *result)
@@ -158,7 +159,7 @@ static int autopilot_run_configuration(struct http_request *request, struct stor
     const int rc = autopilot_get(txn, &config);
 
     if (rc == STORE_ENOTFOUND) {
-        /* The leader will write this one when it starts. */
+        /* Show the local settings, which a new leader stores as the initial configuration. */
         config = v1_of(request)->config->autopilot;
     } else if (rc != STORE_OK) {
         return rc;
@@ -183,7 +184,7 @@ void v1_put_autopilot(struct buffer *out, struct autopilot_config config)
     buffer_append_char(out, '}');
 }
 
-/* The body; a missing member is 0 or false, as in Consul. */
+/* The request body. As in Consul, a missing member is 0 or false. */
 struct autopilot_body {
     bool cleanup_dead_servers;
     bool disable_upgrade_migration;
@@ -255,7 +256,7 @@ static bool autopilot_from_body(const json_t *root, struct autopilot_config *out
     return true;
 }
 
-/* Without ?cas Consul always answers true. */
+/* Sends the result of the write. As in Consul, it is always true without ?cas. */
 static void autopilot_on_set(struct http_request *request, const struct command_result *result)
 {
     http_reply_json(request, result->ok ? SLICE_LITERAL("true") : SLICE_LITERAL("false"));
@@ -307,7 +308,7 @@ static void autopilot_configuration(struct http_request *request)
     }
 }
 
-/* --- health --- */
+/* --- Autopilot health --- */
 
 static const char *health_status(uint8_t status)
 {
@@ -329,7 +330,7 @@ static void health_put_contact(struct buffer *out, uint64_t last_contact_ms)
 {
     operator_put_duration(out, "LastContact",
                           last_contact_ms > INT64_MAX / OPERATOR_NS_PER_MS
-                              ? -1 /* never; as Consul shows it */
+                              ? -1 /* Consul's value for "never" */
                               : (int64_t)last_contact_ms * OPERATOR_NS_PER_MS);
 }
 
@@ -393,7 +394,7 @@ static void autopilot_health(struct http_request *request)
     }
 }
 
-/* --- state: the health in the form of Consul 1.9 and later --- */
+/* --- Autopilot state, which is the health in the format of Consul 1.9 and later --- */
 
 static void state_put_server(struct buffer *out, const struct replica_server_health *server)
 {
@@ -416,7 +417,8 @@ static void state_put_server(struct buffer *out, const struct replica_server_hea
     json_member_text(out, "NodeType", "voter");
 }
 
-/* How many servers could fail one after the other, if autopilot removed each before the next. */
+/* Computes OptimisticFailureTolerance as the number of healthy servers beyond a quorum, counting
+ * non-voters too. */
 static uint32_t state_optimistic(const struct replica_health *health)
 {
     size_t healthy = 0;
@@ -474,14 +476,14 @@ static void autopilot_state(struct http_request *request)
     }
 }
 
-/* --- usage: how many nodes and services there are (Consul 1.14 and later) --- */
+/* --- Usage: node and service counts (Consul 1.14 and later) --- */
 
 enum { USAGE_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_EFFECTIVE | HTTP_READ_ERROR_HEADERS };
 
 struct usage_counts {
-    uint64_t services; /* names */
+    uint64_t services; /* distinct service names */
     uint64_t instances;
-    uint64_t servers; /* instances of "consul" */
+    uint64_t servers; /* instances of the "consul" service */
 };
 
 static int usage_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
@@ -497,7 +499,8 @@ static int usage_index(struct http_request *request, struct store_txn *txn, uint
     return rc;
 }
 
-/* Counts until the piece is full. STORE_ENOTFOUND: all were counted. */
+/* Counts services until the chunk's limit is reached. Returns STORE_ENOTFOUND when all have been
+ * counted. */
 static int usage_count(struct listing *listing, struct usage_counts *counts)
 {
     struct buffer *last = &listing->piece->name;
@@ -521,7 +524,7 @@ static int usage_count(struct listing *listing, struct usage_counts *counts)
     return rc;
 }
 
-/* There is no Connect here, so all of its kinds have no instances. */
+/* Writes the usage response. Proconsul has no Connect, so all Connect counts are 0. */
 static void usage_put(struct http_request *request, const struct usage_counts *counts,
                       uint64_t nodes, struct http_piece *piece)
 {

@@ -1,4 +1,4 @@
-/* /v1/session: creates, renews, destroys and shows sessions. */
+/* Implements the /v1/session/ endpoints, which create, renew, destroy and list sessions. */
 
 #include <string.h>
 
@@ -9,12 +9,12 @@
 #include "session/session.h"
 
 #define NS_PER_S 1000000000LL
-/* Consul takes a lower lock delay for seconds, not nanoseconds. */
+/* Consul interprets a lock delay below this value as seconds instead of nanoseconds. */
 #define LOCK_DELAY_SECONDS_BELOW 1000
 
 static const struct slice SERF_HEALTH = {"serfHealth", 10};
 
-/* --- showing --- */
+/* --- JSON output --- */
 
 static void session_put_service_checks(struct buffer *out, struct strings pairs)
 {
@@ -45,7 +45,7 @@ void v1_put_session(struct buffer *out, const struct session *session)
     json_member_text(out, "ID", id);
     json_member_string(out, "Name", session->name);
     json_member_string(out, "Node", session->node);
-    /* Consul stores and shows a negative one, too. */
+    /* Like Consul, preserve a negative lock delay. */
     json_member_i64(out, "LockDelay", (int64_t)session->lock_delay_ns);
     json_member_text(out, "Behavior", session->behavior == SESSION_DELETE ? "delete" : "release");
     json_member_string(out, "TTL", session->ttl);
@@ -60,12 +60,12 @@ void v1_put_session(struct buffer *out, const struct session *session)
     buffer_append_char(out, '}');
 }
 
-/* --- create --- */
+/* --- Creating --- */
 
-/* A session as the request describes it, and the lists that it borrows. */
+/* A session parsed from a request, and the buffers that its lists point into. */
 struct session_form {
     struct session session;
-    struct slice behavior; /* as the client wrote it */
+    struct slice behavior; /* as sent by the client, not yet validated */
     struct buffer checks;
     struct buffer node_checks;
     struct buffer service_checks;
@@ -80,7 +80,8 @@ static bool form_fail(struct http_request *request, const char *field, const cha
     return false;
 }
 
-/* Members that are missing or null leave *out as it is. The text belongs to `root`. */
+/* Reads a string member into `*out`, borrowed from `root`. A missing or null member leaves `*out`
+ * unchanged. */
 static bool form_string(struct http_request *request, const json_t *root, const char *name,
                         struct slice *out)
 {
@@ -117,7 +118,7 @@ static bool form_strings(struct http_request *request, const json_t *root, const
         const json_t *item = json_array_get(value, i);
 
         if (json_is_null(item)) {
-            continue; /* Consul does not check this member. */
+            continue; /* Consul does not validate a null item. */
         }
         if (json_is_string(item)) {
             strings_pack_add(packed,
@@ -138,7 +139,7 @@ static bool form_service_checks(struct http_request *request, const json_t *root
     uint32_t count = 0;
 
     if (value == NULL || json_is_null(value)) {
-        return true; /* null stands for the default. */
+        return true; /* null selects the default. */
     }
     if (!json_is_array(value)) {
         return form_fail(request, "ServiceChecks", "[]structs.ServiceCheck");
@@ -165,7 +166,7 @@ static bool form_service_checks(struct http_request *request, const json_t *root
 
 static int64_t real_to_ns(double value)
 {
-    /* Go converts a number that is out of range to the lowest one. */
+    /* Go converts an out-of-range number to the minimum int64. */
     if (!(value > -9.2e18 && value < 9.2e18)) {
         return INT64_MIN;
     }
@@ -190,11 +191,11 @@ static bool form_lock_delay(struct http_request *request, const json_t *root,
             return false;
         }
     } else if (json_is_number(value)) {
-        /* Go decodes every number as a floating-point one. */
+        /* Go decodes every JSON number as a float64. */
         ns = real_to_ns(json_number_value(value));
     }
     if (ns < LOCK_DELAY_SECONDS_BELOW && !http_is_call(request)) {
-        /* May overflow and wrap, as in Consul. */
+        /* This may overflow and wrap, as it does in Consul. */
         ns = (int64_t)((uint64_t)ns * (uint64_t)NS_PER_S);
     }
     form->session.lock_delay_ns = (uint64_t)ns;
@@ -290,7 +291,7 @@ static void session_create_handler(struct http_request *request)
     bool decoded = true;
 
     form_defaults(request, &form);
-    /* Consul 1.8 ignores a body without Content-Length. */
+    /* Consul 1.8 ignores a body that has no Content-Length. */
     if (request->has_content_length && request->content_length > 0) {
         root = http_body_json(request, "Request decode failed");
         decoded = root != NULL && form_decode(request, root, &form);
@@ -304,10 +305,10 @@ static void session_create_handler(struct http_request *request)
     buffer_deinit(&form.service_checks);
 }
 
-/* --- destroy and renew --- */
+/* --- Destroying and renewing --- */
 
-/* Reads the id in the path. False: it has answered with Consul's error. `*exists` is false for an
- * id that no session can have. */
+/* Parses the session ID in the path. On failure, sends Consul's error response and returns false.
+ * Sets `*exists` to false if the ID passes Consul's check but is not a UUID. */
 static bool session_path_id(struct http_request *request, unsigned flags, struct uuid *id,
                             bool *exists)
 {
@@ -328,7 +329,9 @@ static bool session_path_id(struct http_request *request, unsigned flags, struct
     return true;
 }
 
-/* With ACLs on, looks whose session it is. False: the caller may not change it, and is told so. */
+/* Checks that ACLs allow the caller to change the session, based on the session's node. If not,
+ * sends a "Permission denied" response and returns false. Clears `*exists` if the lookup finds no
+ * session. */
 static bool session_may_write(struct http_request *request, const struct uuid *id, bool *exists)
 {
     struct store_txn txn;
@@ -430,7 +433,7 @@ static void session_renew(struct http_request *request)
 {
     bool exists;
 
-    /* Consul reads the common parameters here, but not when it destroys a session. */
+    /* Consul parses the common parameters for a renewal, but not for a destroy. */
     if (!http_parse_common(request) || !session_path_id(request, 0, &request->id, &exists) ||
         !session_may_write(request, &request->id, &exists)) {
         return;
@@ -446,11 +449,11 @@ static void session_renew(struct http_request *request)
                           request);
 }
 
-/* --- reading --- */
+/* --- Reading --- */
 
 enum { SESSION_READ_FLAGS = HTTP_READ_INDEX_HEADERS | HTTP_READ_ERROR_HEADERS };
 
-/* `id`: waits for that session alone, NULL: for all. */
+/* Starts a read. A blocking query watches the session `id`, or all sessions if `id` is NULL. */
 static void session_read(struct http_request *request, const struct uuid *id,
                          int (*run)(struct http_request *, struct store_txn *,
                                     struct http_read_result *))

@@ -1,13 +1,14 @@
-/* /v1/snapshot: saves the whole state as an archive, and restores one. The archive lies in a file
- * without a name, never in memory as a whole.
+/* Implements /v1/snapshot, which saves the whole state as an archive or restores one. The archive
+ * is kept in an unlinked file and is never held in memory as a whole.
  *
- * Saving: a worker writes the archive from one read transaction while the server goes on.
+ * To save, a worker thread writes the archive from one read transaction while the server keeps
+ * running.
  *
- * Restoring: a worker unpacks and checks the whole archive. Then its records go into the log
- * piece by piece, and every server puts them aside. The last command replaces the state with them
- * (server/state/restore.h); if anything fails before, nothing has changed. When a leader dies,
- * the outcome of a command is unknown, and it is proposed again: twice it has the same effect as
- * once. */
+ * To restore, a worker thread first unpacks and verifies the whole archive. Its records then go
+ * through the Raft log in chunks, and every server stages them. A final command replaces the state
+ * with the staged records (server/state/restore.h), so an earlier failure changes nothing. If the
+ * leader dies, the outcome of a command is unknown and the command is proposed again. That is safe
+ * because the commands are idempotent. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -24,44 +25,45 @@
 #define SNAPSHOT_HTTP_LOG "agent.http.snapshot"
 
 enum {
-    SNAPSHOT_PIECE_BYTES = 1024 * 1024, /* of records in one command */
+    SNAPSHOT_PIECE_BYTES = 1024 * 1024, /* bytes of records per Raft command */
     SNAPSHOT_RETRY_MS = 500,
-    SNAPSHOT_RETRIES_MAX = 60,           /* of one command */
-    SNAPSHOT_STATE_BYTES_MAX_FACTOR = 2, /* a state as a file may be larger than in the store */
-    SNAPSHOT_DISK_DIVISOR = 4, /* an unpacked state may take this part of the free space */
+    SNAPSHOT_RETRIES_MAX = 60, /* maximum retries of one restore command */
+    /* An unpacked state may be this many times limits.state_max_size. */
+    SNAPSHOT_STATE_BYTES_MAX_FACTOR = 2,
+    SNAPSHOT_DISK_DIVISOR = 4, /* An unpacked state may use 1/4 of the free disk space. */
 };
 #define SNAPSHOT_STATE_BYTES_DEFAULT ((uint64_t)16 << 30)
 
 enum snapshot_step {
     STEP_SAVE,
-    STEP_OPEN, /* unpack and check */
-    STEP_READ, /* the next records */
+    STEP_OPEN, /* unpack and verify the archive */
+    STEP_READ, /* read the next chunk of records */
 };
 
-/* The work for one request, which is held until it is answered. */
+/* The state of one save or restore. It holds the HTTP request until the response is sent. */
 struct snapshot_request {
     struct http_request *request;
     const struct v1 *v1;
     enum snapshot_step step;
-    uint64_t start_ns; /* by uv_hrtime, for the metrics */
+    uint64_t start_ns; /* start time from uv_hrtime, for the metrics */
     uv_work_t work;
     int rc;
     struct errmsg err;
-    /* saving */
+    /* Fields for saving. */
     struct replica_read read;
     struct replica_freshness freshness;
     struct raft_configuration configuration;
     struct snapshot_meta meta;
-    struct buffer servers; /* JSON */
+    struct buffer servers; /* the Raft servers as a JSON array */
     archive_export exporter;
-    bool saves; /* needs http_save_release */
-    int fd;     /* the archive; -1: none */
+    bool saves; /* whether http_save_release must be called */
+    int fd;     /* the archive file, or -1 */
     uint64_t bytes;
-    /* restoring */
-    struct http_spool *spool; /* what the client sent */
-    uint64_t state_bytes_max; /* of the unpacked state */
+    /* Fields for restoring. */
+    struct http_spool *spool; /* the uploaded archive */
+    uint64_t state_bytes_max; /* size limit for the unpacked state */
     struct consul_import import;
-    bool may_open; /* what ACLs have guarded */
+    bool may_open; /* ?without-acls: allows restoring a state with ACLs while ACLs are disabled */
     struct archive *archive;
     struct uuid id;
     enum command_restore_step proposed;
@@ -79,7 +81,7 @@ static void snapshot_on_timer_closed(uv_handle_t *handle)
     free(handle);
 }
 
-/* Frees everything but the request. */
+/* Frees everything except the HTTP request. */
 static void snapshot_free(struct snapshot_request *snapshot)
 {
     if (snapshot->timer != NULL) {
@@ -93,9 +95,10 @@ static void snapshot_free(struct snapshot_request *snapshot)
     free(snapshot);
 }
 
-/* --- answers: each ends the work --- */
+/* --- Responses. Each of them ends the operation. --- */
 
-/* Ends the work. True: the client still waits for an answer. */
+/* Releases the HTTP request and its resources. Returns true if the client is still waiting for a
+ * response. */
 static bool snapshot_release(struct snapshot_request *snapshot)
 {
     struct http_request *request = snapshot->request;
@@ -140,7 +143,7 @@ static void snapshot_reply_saved(struct snapshot_request *snapshot)
     snapshot_free(snapshot);
 }
 
-/* --- workers --- */
+/* --- Worker threads --- */
 
 static void snapshot_save(struct snapshot_request *snapshot)
 {
@@ -154,8 +157,8 @@ static void snapshot_save(struct snapshot_request *snapshot)
     }
 }
 
-/* How large the unpacked state may be. A small archive can unpack to a huge file, which must not
- * take the space that the log needs. */
+/* Returns the size limit for the unpacked state. A small archive can expand to a huge file, which
+ * must not use up the disk space that the Raft log needs. */
 static uint64_t restore_bytes_max(const struct snapshot_request *snapshot)
 {
     const uint64_t configured = snapshot->v1->config->state_bytes_max;
@@ -203,11 +206,12 @@ static void snapshot_start(struct snapshot_request *snapshot, enum snapshot_step
     }
 }
 
-/* --- restoring --- */
+/* --- Restoring --- */
 
 static void restore_propose(struct snapshot_request *snapshot, enum command_restore_step step);
 
-/* Whether the server stops. The other servers drop an unfinished restore after a while. */
+/* Returns whether this server is shutting down. The restore is then abandoned, and the other
+ * servers discard its staged records after a while. */
 static bool snapshot_stopping(const struct snapshot_request *snapshot)
 {
     return http_is_draining(snapshot->request);
@@ -224,7 +228,8 @@ static void restore_on_timer(uv_timer_t *timer)
     restore_propose(snapshot, snapshot->proposed);
 }
 
-/* Has the servers drop the records that they have put aside; nothing else has changed. */
+/* Aborts the restore, which makes the servers discard the staged records. The state itself has not
+ * changed. */
 static void restore_fail(struct snapshot_request *snapshot, const char *text)
 {
     log_write(LOG_ERROR, SNAPSHOT_HTTP_LOG, "failed to restore the snapshot: %s", text);
@@ -343,7 +348,8 @@ static void restore_propose(struct snapshot_request *snapshot, enum command_rest
                    restore_on_proposed, snapshot);
 }
 
-/* Whether the store has room for the present state and, for a moment, the new one twice. */
+/* Returns whether the store has space for the current state plus two copies of the new one, which
+ * it briefly needs. */
 static bool restore_fits(const struct snapshot_request *snapshot)
 {
     struct store_usage usage;
@@ -393,7 +399,7 @@ static void snapshot_work_done(uv_work_t *work, int status)
     }
 }
 
-/* --- requests --- */
+/* --- Requests --- */
 
 static struct snapshot_request *snapshot_new(struct http_request *request)
 {
@@ -411,7 +417,7 @@ static struct snapshot_request *snapshot_new(struct http_request *request)
     return snapshot;
 }
 
-/* Writes the servers as hashicorp/raft does. */
+/* Appends the Raft servers in hashicorp/raft's JSON format. */
 static void snapshot_put_servers(struct buffer *out, const struct replica *replica)
 {
     struct replica_peer peers[RAFT_SERVERS_MAX];

@@ -1,7 +1,8 @@
-/* /v1/status: who leads, and who the servers are. */
+/* Implements /v1/status/leader and /v1/status/peers. */
 
 #include "server/v1/v1.h"
 
+/* The maximum number of servers that /v1/status/peers lists. */
 enum { STATUS_PEERS_MAX = 64 };
 
 static void status_leader(struct http_request *request)

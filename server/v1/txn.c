@@ -1,4 +1,5 @@
-/* PUT /v1/txn: reads the operations, proposes them, and shows their results. */
+/* Implements PUT /v1/txn, which parses a list of operations, runs them atomically and returns their
+ * results. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -16,7 +17,7 @@
 
 enum { TXN_JSON_ERROR = -1 };
 
-/* --- reading --- */
+/* --- Parsing --- */
 
 struct txn_kv_json {
     struct slice verb;
@@ -36,7 +37,7 @@ static const struct json_field txn_kv_fields[] = {
     {"Namespace", JSON_FIELD_ANY, 0},
 };
 
-/* An operation on a node, service or check: a verb and a record. */
+/* An operation on a node, service or check, which consists of a verb and a record. */
 struct txn_record_json {
     struct slice verb;
     struct slice node;
@@ -89,16 +90,17 @@ static const struct json_field txn_op_fields[] = {
     {"Check", JSON_FIELD_OBJECT, offsetof(struct txn_op_json, check)},
 };
 
-/* What was read of the request so far. */
+/* The result of parsing the request so far. */
 struct txn_read {
     const struct config *config;
     struct buffer ops;
     bool writes;
     struct errmsg err;
-    struct buffer too_large; /* the error of a value that is too large */
+    struct buffer too_large; /* the error message for the first oversized value */
 };
 
-/* False: the text is longer than any verb or session id. */
+/* Checks the length of a verb or session ID. If it is too long, sets read->err and returns
+ * false. */
 static bool txn_text_fits(struct txn_read *read, const char *name, struct slice text)
 {
     if (text.size <= TXN_TEXT_BYTES_MAX) {
@@ -226,8 +228,8 @@ static bool txn_read_service(struct txn_read *read, const json_t *json)
     if (ok) {
         const json_t *id = json_find(input.record, "ID");
 
-        /* A get finds a service by its id alone, so the default must not hide that it is
-         * missing. */
+        /* Undo the default of using the name as the ID. A get looks up a service by ID only, so a
+         * missing ID must stay visible. */
         if (!json_is_string(id) || json_string_length(id) == 0) {
             op.service.id = SLICE_EMPTY;
         }
@@ -259,11 +261,11 @@ static bool txn_read_check(struct txn_read *read, const json_t *json)
         const json_t *id = json_find(input.record, "CheckID");
 
         ok = catalog_check_decode(reader_string(&it), &op.check);
-        assert(ok); /* It was encoded above. */
+        assert(ok); /* The record was encoded just above. */
         if (!json_is_string(id) || json_string_length(id) == 0) {
             op.check.id = SLICE_EMPTY;
         }
-        op.check.type = SLICE_EMPTY; /* Consul does not store it in a transaction. */
+        op.check.type = SLICE_EMPTY; /* Consul does not store the type in a transaction. */
         op.index = op.check.modify_index;
         txn_put_op(read, &op, input.verb);
     }
@@ -273,7 +275,7 @@ static bool txn_read_check(struct txn_read *read, const json_t *json)
     return ok;
 }
 
-/* Reads an operation. One without a known member is skipped, as in Consul. */
+/* Parses one operation. As in Consul, an operation with none of the four members is skipped. */
 static bool txn_read_op(struct txn_read *read, const json_t *json)
 {
     struct txn_op_json input = {0};
@@ -293,7 +295,7 @@ static bool txn_read_op(struct txn_read *read, const json_t *json)
     return input.check == NULL || txn_read_check(read, input.check);
 }
 
-/* False: it has answered. */
+/* Parses all operations. On failure, sends an error response and returns false. */
 static bool txn_read_all(struct http_request *request, const json_t *list, struct txn_read *read)
 {
     size_t i;
@@ -308,7 +310,7 @@ static bool txn_read_all(struct http_request *request, const json_t *list, struc
     }
     json_array_foreach(list, i, item)
     {
-        if (json_is_null(item)) { /* Consul panics. */
+        if (json_is_null(item)) { /* Consul panics on a null operation. */
             http_reply_error(request, 400, "Failed to parse body: operation %zu is null", i);
             return false;
         }
@@ -333,7 +335,7 @@ static bool txn_read_all(struct http_request *request, const json_t *list, struc
     return true;
 }
 
-/* --- answering --- */
+/* --- The response --- */
 
 static void txn_put_results(struct buffer *out, struct reader *it,
                             const struct http_request *request)
@@ -398,7 +400,7 @@ static void txn_put_errors(struct buffer *out, struct reader *it)
     buffer_deinit(&text);
 }
 
-/* Puts the body without its closing brace. Returns the status. */
+/* Appends the response body without its closing brace, and returns the HTTP status. */
 static int txn_put_answer(struct buffer *out, struct slice answer,
                           const struct http_request *request)
 {
@@ -444,7 +446,7 @@ static void txn_on_applied(struct http_request *request, const struct command_re
     txn_reply(request, command_answer(result));
 }
 
-/* --- read-only transactions --- */
+/* --- Read-only transactions --- */
 
 static void txn_free_ops(struct http_request *request)
 {
@@ -501,8 +503,8 @@ static void txn_start_read(struct http_request *request, struct buffer *ops)
     http_read_start(request, &spec);
 }
 
-/* Tells which operations are refused; http_write_start would only say that some are. False: it has
- * answered. */
+/* Authorizes the operations early so that the response can list the denied ones, which
+ * http_write_start would not do. If any is denied, sends the response and returns false. */
 static bool txn_check_caller(struct http_request *request, struct slice ops)
 {
     struct buffer answer = {0};

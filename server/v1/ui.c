@@ -1,5 +1,5 @@
-/* The page: the files of server/ui, which the assembler puts into the program as they are. They
- * hold no secret. What they show they fetch from /v1 with the visitor's token. */
+/* Serves the web UI. The assembler embeds the files of server/ui in the program unchanged. They
+ * contain no secrets, and they fetch all data from /v1 with the user's token. */
 
 #include <assert.h>
 
@@ -25,7 +25,7 @@ static const struct {
     const char *name, *type, *text;
 } ui_files[] = {UI_FILES(UI_ROW)};
 
-/* What the page must know of this agent to say what its DNS answers. */
+/* Sends the agent settings that the web UI needs, for example to show what DNS would answer. */
 static void ui_settings(struct http_request *request)
 {
     const struct config *config = v1_of(request)->config;

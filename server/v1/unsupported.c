@@ -1,11 +1,12 @@
-/* Endpoints with fixed answers: profiling, prepared queries, and the parts of Consul's API
- * that this server does not have. */
+/* Implements the endpoints with fixed responses: profiling, prepared queries and the other parts of
+ * Consul's API that Proconsul does not support. */
 
 #include "server/config/config.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
-/* Go's profiles do not exist here, and the arguments may hold secrets: there is only the name. */
+/* Proconsul has no Go profiles. "cmdline" returns only the program name, because the arguments may
+ * contain secrets. */
 static void misc_profile(struct http_request *request)
 {
     if (!v1_acl_enabled(request)) {
@@ -20,7 +21,7 @@ static void misc_profile(struct http_request *request)
     }
 }
 
-/* --- prepared queries, which nobody can create --- */
+/* --- Prepared queries, which cannot be created --- */
 
 static void query_list_or_create(struct http_request *request)
 {
@@ -48,10 +49,10 @@ static void query_one(struct http_request *request)
     }
 }
 
-/* --- what this server deliberately does not have --- */
+/* --- Deliberately unsupported features --- */
 
 static const struct {
-    const char *path; /* a prefix where it ends in a slash */
+    const char *path; /* a prefix of the request path */
     const char *feature;
 } misc_missing[] = {
     {"/v1/connect/intentions", "Connect (intentions)"},
@@ -71,7 +72,7 @@ static const struct {
     {"/v1/partition", "Consul Enterprise's partitions"},
 };
 
-/* Names the missing feature: a 404 would look like a wrong path. */
+/* Responds with 501 and names the missing feature, because a 404 would suggest a mistyped path. */
 static void misc_not_supported(struct http_request *request)
 {
     const char *feature = "This endpoint";

@@ -1,6 +1,8 @@
+/* Lists the route tables of a server and of a client agent. */
+
 #include "server/v1/v1.h"
 
-/* KV comes first: most requests are for it (http_options.routes). */
+/* The KV routes come first because they receive the most requests (see http_options.routes). */
 const struct http_route *const v1_routes[] = {
     v1_routes_kv,
     v1_routes_session,
@@ -17,7 +19,7 @@ const struct http_route *const v1_routes[] = {
     v1_routes_journal,
     v1_routes_snapshot,
     v1_routes_coordinate,
-    v1_routes_internal, /* for client agents alone */
+    v1_routes_internal, /* only for client agents */
     NULL,
 };
 

@@ -1,8 +1,11 @@
 #ifndef SERVER_V1_V1_H
 #define SERVER_V1_V1_H
 
-/* Consul's HTTP endpoints, one file a family: parameters in, JSON out. They work with the parts of
- * the server that struct v1 lends them; it is the context of each request. */
+/* Consul's HTTP API, with one source file per family of endpoints. The handlers reach the rest of
+ * the server through struct v1, which is the context of every request.
+ *
+ * The v1_put_* functions append JSON to a buffer and report a failed allocation through
+ * `out->failed`. */
 
 #include <stdbool.h>
 #include <sys/queue.h>
@@ -27,43 +30,46 @@ struct membership;
 struct metrics_stream;
 struct monitor;
 
-/* All of it is borrowed. `agent` and `monitor` are NULL when they have stopped. */
+/* The components that the endpoints use. All pointers are borrowed. `agent` and `monitor` are NULL
+ * after they have stopped. */
 struct v1 {
     uv_loop_t *loop;
     const struct config *config;
     const char *node_id;
-    const char *spool_dir; /* a folder for files that are as large as the state */
+    const char *spool_dir; /* directory for temporary files as large as the state */
     struct store *store;
     struct replica *replica;
     struct membership *membership;
     struct agent *agent;
-    struct events *events;           /* v1_events_new */
-    struct coordinates *coordinates; /* v1_coordinates_new */
+    struct events *events;           /* created by v1_events_new */
+    struct coordinates *coordinates; /* created by v1_coordinates_new */
     struct monitor *monitor;
     struct metrics *metrics;
-    LIST_HEAD(, metrics_stream) metrics_streams;   /* clients that follow them: metrics_stream.c */
-    LIST_HEAD(, keyring_request) keyring_requests; /* that wait for members: keyring.c */
-    struct http_route ui[2];                       /* v1_routes_with_ui */
+    LIST_HEAD(, metrics_stream) metrics_streams;   /* clients that stream the metrics */
+    LIST_HEAD(, keyring_request) keyring_requests; /* keyring requests that wait for members */
+    struct http_route ui[2]; /* `ui` and `tables` are storage for v1_routes_with_ui. */
     const struct http_route *tables[24];
 
-    void *host;                                    /* the argument of these: */
-    int (*reload)(void *host, struct errmsg *err); /* reads the configuration, as SIGHUP does */
-    /* changes a token of this agent; `secret` is acl_secret_valid */
+    void *host;                                    /* the first argument of the callbacks below */
+    int (*reload)(void *host, struct errmsg *err); /* Reloads the configuration, like SIGHUP. */
+    /* Changes one of this agent's tokens. `secret` has passed acl_secret_valid. */
     int (*set_token)(void *host, enum acl_use use, struct slice secret, struct errmsg *err);
-    /* makes this server leave the cluster and stop, unless it is stopping */
+    /* Makes this agent leave the cluster and stop, unless it is already stopping. */
     void (*leave)(void *host);
-    void (*read_metrics)(void *host); /* updates the gauges that are read off the parts */
-    /* On a client agent: the server that it hands its requests on to; NULL: none. */
+    void (*read_metrics)(void *host); /* Refreshes the gauges that are polled from other modules. */
+    /* On a client agent, returns the name of the server that requests are forwarded to, or NULL if
+     * there is none. */
     const char *(*server_name)(void *host);
 };
 
+/* Returns the request's context, which is borrowed. */
 static inline struct v1 *v1_of(const struct http_request *request)
 {
     return request->context;
 }
 
-/* The node of the agent that the client is connected to: this one, or a client agent that has
- * handed the request on. */
+/* Returns the borrowed node name of the agent that the client is connected to. That is either this
+ * agent or the client agent that forwarded the request. */
 static inline struct slice v1_node_of(const struct http_request *request)
 {
     const char *node = http_agent_node(request);
@@ -71,8 +77,9 @@ static inline struct slice v1_node_of(const struct http_request *request)
     return slice_from_text(node != NULL ? node : v1_of(request)->config->node_name);
 }
 
-/* For http_options.routes: all tables of a server; those of a client agent, which answers for
- * itself alone and hands on the rest; and those of each family. */
+/* Route tables for http_options.routes. v1_routes lists a server's tables. v1_client_routes lists
+ * those of a client agent, which serves its own endpoints and forwards all others. The remaining
+ * tables each hold one family of endpoints. */
 extern const struct http_route *const v1_routes[];
 extern const struct http_route *const v1_client_routes[];
 extern const struct http_route v1_routes_acl[];
@@ -82,70 +89,83 @@ extern const struct http_route v1_routes_coordinate[];
 extern const struct http_route v1_routes_event[];
 extern const struct http_route v1_routes_event_list[];
 extern const struct http_route v1_routes_health[];
-extern const struct http_route v1_routes_internal[]; /* for client agents alone */
+extern const struct http_route v1_routes_internal[]; /* only for client agents */
 extern const struct http_route v1_routes_journal[];
 extern const struct http_route v1_routes_kv[];
-extern const struct http_route v1_routes_misc[]; /* fixed answers: debug, ... */
+extern const struct http_route v1_routes_misc[]; /* endpoints with fixed responses */
 extern const struct http_route v1_routes_operator[];
 extern const struct http_route v1_routes_session[];
 extern const struct http_route v1_routes_snapshot[];
 extern const struct http_route v1_routes_status[];
 extern const struct http_route v1_routes_txn[];
-/* The tables, and the page where the configuration wants it. Valid as long as `v1`. */
+/* Returns the NULL-terminated list `tables` plus the web UI's route, if the configuration enables
+ * the UI. The result is stored in `v1` and is valid as long as `v1` is. */
 const struct http_route *const *v1_routes_with_ui(struct v1 *v1,
                                                   const struct http_route *const *tables);
 
-/* The user events that this server knows. Their filters are matched with its node's name and the
- * agent's services: `v1` must outlive them. NULL without memory. */
+/* Creates the list of recent user events, which the caller frees with events_free. Event filters
+ * are matched against this node's name and local services, so `v1` must outlive the list. Returns
+ * NULL when out of memory. */
 struct events *v1_events_new(struct v1 *v1);
-/* For membership_options.on_event: user events are listed, news of a leader has the agent compare
- * the catalog, responses go to the request that waits for them. */
+/* Handles a gossip event, for membership_options.on_event. A user event is added to the event list,
+ * a new-leader event makes the agent resync with the catalog, and a query response goes to the
+ * keyring request that is waiting for it. `event` is borrowed for the call. */
 void v1_hear(struct v1 *v1, const struct gossip_event *event);
-/* This server has become the leader: all agents are told. */
+/* Announces through gossip that this server has become the leader. It cannot fail. */
 void v1_tell_leader(struct v1 *v1);
 
-/* Gathers the coordinates that nodes tell, and puts them into the log together every few seconds.
- * NULL without memory. */
+/* Creates the queue that collects coordinate updates and writes them to the Raft log every few
+ * seconds. The caller frees it with v1_coordinates_free. Returns NULL when out of memory. */
 struct coordinates *v1_coordinates_new(uv_loop_t *loop, struct replica *replica);
-void v1_coordinates_free(struct coordinates *coordinates); /* NULL is accepted */
-/* How many nodes' coordinates wait to be put into the log: for tests. */
+/* Discards pending updates and frees the queue once libuv has closed its timer. Accepts NULL. */
+void v1_coordinates_free(struct coordinates *coordinates);
+/* Returns the number of pending coordinate updates. It is intended for tests. */
 size_t v1_coordinates_count(const struct coordinates *coordinates);
 
-/* Where this node is in the network; its name is borrowed from the configuration. */
+/* Returns this node's current network coordinate. Its node name is borrowed from the
+ * configuration. */
 struct coordinate v1_own_coordinate(const struct v1 *v1);
-/* Has a server put its own coordinate into the log. */
+/* Queues this server's own coordinate for the Raft log. The update is silently dropped when out of
+ * memory. */
 void v1_tell_coordinate(struct v1 *v1);
-/* The member "Coord":{..}. */
+/* Appends the member "Coord":{...}. */
 void v1_put_coord(struct buffer *out, const struct coordinate *coordinate);
-/* {"Node":..,"Segment":"","Coord":{..}}, as /v1/coordinate/update takes it, too. */
+/* Appends {"Node":...,"Segment":"","Coord":{...}}, which is also the body format of
+ * /v1/coordinate/update. */
 void v1_put_coordinate(struct buffer *out, const struct coordinate *coordinate);
 
-/* An interval of the metrics is over: sends them to the clients that follow them. */
+/* Sends the metrics to all streaming clients. Call it at the end of each metrics interval. */
 void v1_metrics_turned(struct v1 *v1);
 
-/* --- what families share --- */
+/* --- Functions shared between endpoint families --- */
 
-/* For http_route.check. False: ACLs are off, and it has answered. */
+/* An http_route.check callback that returns whether ACLs are enabled. If they are not, it sends a
+ * 401 response. */
 bool v1_acl_enabled(struct http_request *request);
 
-void v1_keyring(struct http_request *request); /* of operator.c's table */
+/* Handles /v1/operator/keyring, whose route is in operator.c. It responds when all members have
+ * replied or the query times out. The status is 500 if any member failed or did not reply. */
+void v1_keyring(struct http_request *request);
+/* Passes a member's query response to the keyring request that is waiting for it. Ignores the
+ * response if there is no such request. */
 void v1_keyring_hear(struct v1 *v1, const struct gossip_event *event);
 
-/* For http_route.exists: whether the store has a key, a node or a service of this name. */
+/* An http_route.exists callback. Returns whether the store has a key, node or service with this
+ * name that the caller may read. Returns false on a store error. */
 bool v1_is_stored(const struct http_request *request, enum caller_resource resource,
                   struct slice name);
 
-/* {"LockIndex":..,"Key":..,"Flags":..,"Value":..,..} */
+/* Appends a KV entry as a JSON object in Consul's format. */
 void v1_put_kv_entry(struct buffer *out, const struct kv_entry *entry);
 
-/* {"ID":..,"Name":..,"Node":..,..} */
+/* Appends a session as a JSON object in Consul's format. */
 void v1_put_session(struct buffer *out, const struct session *session);
-/* Lists {"Node":..,"Service":..,"Checks":..}, if it is as healthy as was asked. Returns 0 or a
- * store error. */
+/* Adds {"Node":...,"Service":...,"Checks":...} to a listing, unless the request's health filter,
+ * such as ?passing, excludes the instance. Returns 0 or a store error. */
 int v1_put_health(struct listing *listing, const struct catalog_node *node,
                   const struct catalog_service *service);
 
-/* {"CleanupDeadServers":..,..} */
+/* Appends the autopilot configuration as a JSON object in Consul's format. */
 void v1_put_autopilot(struct buffer *out, struct autopilot_config config);
 
 #endif

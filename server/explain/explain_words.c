@@ -96,7 +96,7 @@ static const struct verdict stopped = {"agent-stopped",
                                        "Start the agent. Next time, run `patronictl switchover` or "
                                        "`patronictl pause` before you stop it."};
 static const struct verdict server_gone = {
-    "server-gone", "its client connects directly to the server {Node}, which became unavailable",
+    "server-gone", "the client connects directly to a server, {Node}, which became unavailable",
     "Restart {Node}. To avoid this, connect the client to a client agent on its own host. A client "
     "agent switches to another server automatically."};
 static const struct verdict unreachable = {

@@ -607,17 +607,17 @@ void store_usage(struct store *store, struct store_usage *out)
 
 /* --- transactions --- */
 
-void store_before_read(struct store *store, int (*commit)(void *host), void *host)
+void store_before_read(struct store *store, int (*commit)(void *context), void *context)
 {
     store->before_read = commit;
-    store->host = host;
-    store->host_thread = pthread_self();
+    store->context = context;
+    store->owner_thread = pthread_self();
 }
 
 static int store_read_prepare(const struct store *store)
 {
-    return store->before_read != NULL && pthread_equal(store->host_thread, pthread_self())
-               ? store->before_read(store->host)
+    return store->before_read != NULL && pthread_equal(store->owner_thread, pthread_self())
+               ? store->before_read(store->context)
                : STORE_OK;
 }
 

@@ -160,7 +160,7 @@ uint64_t store_read_id(const struct store_txn *txn);
 /* For a writer that keeps its transaction open over several turns: `commit` is called whenever the
  * calling thread begins or renews a read, so that it sees its own writes. An error of it is the
  * read's. Other threads see only what is committed, and must not know the store yet. */
-void store_before_read(struct store *store, int (*commit)(void *host), void *host);
+void store_before_read(struct store *store, int (*commit)(void *context), void *context);
 
 int store_write_begin(struct store *store, struct store_txn *txn);
 /* On failure nothing has changed, and the transaction is over too. After success the noted changes

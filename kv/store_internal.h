@@ -45,9 +45,9 @@ struct store {
      * loop's, and the one that loads a state. */
     atomic_bool write_active;
     /* store_before_read: set before other threads know the store. */
-    int (*before_read)(void *host);
-    void *host;
-    pthread_t host_thread;
+    int (*before_read)(void *context);
+    void *context;
+    pthread_t owner_thread;
 };
 
 /* A read transaction's cursors between scans, so that scanning allocates nothing. */

@@ -308,8 +308,8 @@ struct raft_options {
      * `bytes_max`, but at least `first`. The core needs this callback because it stores no
      * payloads. The result must depend only on the log. The caller has received all of these
      * entries in earlier updates. */
-    raft_index (*batch_end)(void *host, raft_index first, raft_index last, size_t bytes_max);
-    void *host;
+    raft_index (*batch_end)(void *context, raft_index first, raft_index last, size_t bytes_max);
+    void *context;
 };
 
 /* A range of entries with the same term. It extends from `first` to the start of the next run. */

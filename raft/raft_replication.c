@@ -484,7 +484,7 @@ static raft_index raft_peer_batch_end(const struct raft *raft, const struct raft
     raft_index end = first;
 
     if (first < fresh) {
-        end = raft->options.batch_end(raft->options.host, first, last < fresh ? last : fresh - 1,
+        end = raft->options.batch_end(raft->options.context, first, last < fresh ? last : fresh - 1,
                                       bytes_max);
     } else {
         for (size_t bytes = raft->entries[first - fresh].size; end < last; end++) {

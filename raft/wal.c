@@ -100,12 +100,12 @@ static int wal_open_dir(struct wal *wal, char *message)
 {
     const struct wal_files *files = wal->files;
 
-    wal->dir_fd = files->dir_open(files->host, wal->dir_name);
+    wal->dir_fd = files->dir_open(files->context, wal->dir_name);
     if (wal->dir_fd < 0) {
         return wal_error(message, WAL_EIO, "%s: failed to open or create the directory: %s",
                          wal->dir_name, strerror(-wal->dir_fd));
     }
-    wal->lock_fd = files->lock(files->host, wal->dir_fd, "lock");
+    wal->lock_fd = files->lock(files->context, wal->dir_fd, "lock");
     if (wal->lock_fd == -EWOULDBLOCK) {
         return wal_error(
             message, WAL_ELOCKED,
@@ -176,7 +176,7 @@ void wal_deinit(struct wal *wal)
     wal_segments_deinit(&shared->segments);
     for (size_t i = 0; i < sizeof(fds) / sizeof(fds[0]); i++) {
         if (fds[i] >= 0) {
-            wal->files->close(wal->files->host, fds[i]);
+            wal->files->close(wal->files->context, fds[i]);
         }
     }
     (void)pthread_cond_destroy(&shared->wake);
@@ -333,7 +333,7 @@ static struct wal_chunk *wal_write_encode(const struct wal *wal, const struct wa
         return NULL;
     }
     *chunk = (struct wal_chunk){.sequence = write->sequence,
-                                .queued_us = wal->files->now_us(wal->files->host),
+                                .queued_us = wal->files->now_us(wal->files->context),
                                 .size = bytes};
     uint8_t *at = chunk->bytes;
     if (write->hard_state_changed) {
@@ -522,9 +522,9 @@ static int wal_read_bytes(struct wal *wal, const struct wal_segment *segment, ui
     }
     if (wal->read_fd < 0 || wal->read_id != segment->id) {
         if (wal->read_fd >= 0) {
-            files->close(files->host, wal->read_fd); /* The file was opened read-only. */
+            files->close(files->context, wal->read_fd); /* The file was opened read-only. */
         }
-        wal->read_fd = files->open(files->host, wal->dir_fd, name, WAL_FILE_READ);
+        wal->read_fd = files->open(files->context, wal->dir_fd, name, WAL_FILE_READ);
         if (wal->read_fd < 0) {
             const int error = -wal->read_fd;
             const bool passing = error == EMFILE || error == ENFILE || error == ENOMEM;
@@ -535,8 +535,8 @@ static int wal_read_bytes(struct wal *wal, const struct wal_segment *segment, ui
         wal->read_id = segment->id;
     }
     while (done < bytes) {
-        ssize_t got = files->pread(files->host, wal->read_fd, wal->read_buffer + done, bytes - done,
-                                   offset + done);
+        ssize_t got = files->pread(files->context, wal->read_fd, wal->read_buffer + done,
+                                   bytes - done, offset + done);
         if (got == -EINTR) {
             continue;
         }
@@ -610,9 +610,9 @@ int wal_entry(struct wal *wal, raft_index index, struct raft_entry *out)
     return rc;
 }
 
-raft_index wal_batch_end(void *host, raft_index first, raft_index last, size_t bytes_max)
+raft_index wal_batch_end(void *context, raft_index first, raft_index last, size_t bytes_max)
 {
-    struct wal *wal = host;
+    struct wal *wal = context;
     struct raft_entry entry;
     size_t sum = 0;
     raft_index end = first;
@@ -670,7 +670,7 @@ uint64_t wal_oldest_us(const struct wal *wal)
         since_us = shared->queue.head->queued_us;
     }
     (void)pthread_mutex_unlock(&shared->lock);
-    const uint64_t now_us = wal->files->now_us(wal->files->host);
+    const uint64_t now_us = wal->files->now_us(wal->files->context);
     return since_us != 0 && now_us > since_us ? now_us - since_us : 0;
 }
 

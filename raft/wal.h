@@ -48,11 +48,11 @@ struct wal_options {
     const char *dir;      /* created if missing; NULL keeps the log in memory only (-dev) */
     size_t segment_bytes; /* preallocated size of a segment; 0 selects 64 MiB */
     size_t cache_bytes;   /* size of the cache of recent entries; 0 selects 16 MiB */
-    void *host;
+    void *context;
     /* Reports that all writes up to `sequence` are durable. It runs on the writer thread and must
      * only forward the notification, for example with uv_async_send. This callback is required; the
      * others may be NULL. */
-    void (*on_durable)(void *host, uint64_t sequence);
+    void (*on_durable)(void *context, uint64_t sequence);
     /* on_failed reports that a write or sync failed and that the log accepts no more writes. The
      * caller must stop the process, because the page cache cannot be trusted after a failed sync.
      * `message` is valid during the call.
@@ -62,10 +62,10 @@ struct wal_options {
      * spare segment, when the current segment can usually still store terms and votes.
      *
      * Both callbacks run on the writer thread. */
-    void (*on_failed)(void *host, const char *message);
-    void (*on_full)(void *host, bool full);
+    void (*on_failed)(void *context, const char *message);
+    void (*on_full)(void *context, bool full);
     /* Reports the sync time and size of each batch. It runs on the writer thread. */
-    void (*on_synced)(void *host, uint64_t sync_us, size_t entries, size_t bytes);
+    void (*on_synced)(void *context, uint64_t sync_us, size_t entries, size_t bytes);
     const struct wal_files *files; /* borrowed until wal_close; NULL selects wal_files_default */
     bool stepped;                  /* run without a writer thread; see wal_step */
     uint32_t full_retry_ms;        /* retry interval while the disk is full; 0 selects 500 */
@@ -122,7 +122,7 @@ int wal_entry(struct wal *wal, raft_index index, struct raft_entry *out);
 
 /* Implements raft_options.batch_end; the first argument is the struct wal. The entries first..last
  * must be in the log. Does no I/O and cannot fail. */
-raft_index wal_batch_end(void *host, raft_index first, raft_index last, size_t bytes_max);
+raft_index wal_batch_end(void *context, raft_index first, raft_index last, size_t bytes_max);
 
 /* Returns the index of the first entry, or of the next entry if the log is empty. */
 raft_index wal_first_index(const struct wal *wal);

@@ -38,9 +38,9 @@ static int file_parent_sync(const char *path)
     return error;
 }
 
-static int file_dir_open(void *host, const char *path)
+static int file_dir_open(void *context, const char *path)
 {
-    (void)host;
+    (void)context;
     if (mkdir(path, 0700) == 0) {
         int error = file_parent_sync(path);
         if (error != 0) {
@@ -53,12 +53,12 @@ static int file_dir_open(void *host, const char *path)
     return fd < 0 ? -errno : fd;
 }
 
-static int file_dir_list(void *host, int dir, bool (*on_name)(void *context, const char *name),
+static int file_dir_list(void *owner, int dir, bool (*on_name)(void *context, const char *name),
                          void *context)
 {
     int error = 0;
 
-    (void)host;
+    (void)owner;
     int fd = openat(dir, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0) {
         return -errno;
@@ -84,15 +84,15 @@ static int file_dir_list(void *host, int dir, bool (*on_name)(void *context, con
     return error;
 }
 
-static int file_dir_sync(void *host, int dir)
+static int file_dir_sync(void *context, int dir)
 {
-    (void)host;
+    (void)context;
     return fsync(dir) != 0 ? -errno : 0;
 }
 
-static int file_lock(void *host, int dir, const char *name)
+static int file_lock(void *context, int dir, const char *name)
 {
-    (void)host;
+    (void)context;
     int fd = openat(dir, name, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (fd < 0) {
         return -errno;
@@ -105,25 +105,25 @@ static int file_lock(void *host, int dir, const char *name)
     return fd;
 }
 
-static int file_rename(void *host, int dir, const char *from, const char *to)
+static int file_rename(void *context, int dir, const char *from, const char *to)
 {
-    (void)host;
+    (void)context;
     return renameat(dir, from, dir, to) != 0 ? -errno : 0;
 }
 
-static int file_unlink(void *host, int dir, const char *name)
+static int file_unlink(void *context, int dir, const char *name)
 {
-    (void)host;
+    (void)context;
     return unlinkat(dir, name, 0) != 0 ? -errno : 0;
 }
 
 /* --- files --- */
 
-static int file_open(void *host, int dir, const char *name, enum wal_file_mode mode)
+static int file_open(void *context, int dir, const char *name, enum wal_file_mode mode)
 {
     int flags = O_CLOEXEC;
 
-    (void)host;
+    (void)context;
     switch (mode) {
     case WAL_FILE_READ:
         flags |= O_RDONLY;
@@ -139,11 +139,11 @@ static int file_open(void *host, int dir, const char *name, enum wal_file_mode m
     return fd < 0 ? -errno : fd;
 }
 
-static int file_size(void *host, int file, uint64_t *bytes)
+static int file_size(void *context, int file, uint64_t *bytes)
 {
     struct stat status;
 
-    (void)host;
+    (void)context;
     if (fstat(file, &status) != 0) {
         return -errno;
     }
@@ -151,64 +151,64 @@ static int file_size(void *host, int file, uint64_t *bytes)
     return 0;
 }
 
-static ssize_t file_pread(void *host, int file, void *out, size_t bytes, uint64_t offset)
+static ssize_t file_pread(void *context, int file, void *out, size_t bytes, uint64_t offset)
 {
-    (void)host;
+    (void)context;
     ssize_t got = pread(file, out, bytes, (off_t)offset);
     return got < 0 ? -errno : got;
 }
 
-static ssize_t file_pwritev(void *host, int file, const struct iovec *iov, int count,
+static ssize_t file_pwritev(void *context, int file, const struct iovec *iov, int count,
                             uint64_t offset)
 {
-    (void)host;
+    (void)context;
     ssize_t written = pwritev(file, iov, count, (off_t)offset);
     return written < 0 ? -errno : written;
 }
 
-static int file_allocate(void *host, int file, uint64_t bytes)
+static int file_allocate(void *context, int file, uint64_t bytes)
 {
     int rc;
 
-    (void)host;
+    (void)context;
     do {
         rc = posix_fallocate(file, 0, (off_t)bytes);
     } while (rc == EINTR);
     return -rc;
 }
 
-static int file_fdatasync(void *host, int file)
+static int file_fdatasync(void *context, int file)
 {
-    (void)host;
+    (void)context;
     return fdatasync(file) != 0 ? -errno : 0;
 }
 
-static void file_forget(void *host, int file)
+static void file_forget(void *context, int file)
 {
-    (void)host;
+    (void)context;
     (void)posix_fadvise(file, 0, 0, POSIX_FADV_DONTNEED); /* The call is only advisory. */
 }
 
-static void file_close(void *host, int handle)
+static void file_close(void *context, int handle)
 {
-    (void)host;
+    (void)context;
     (void)close(handle); /* All data that must be durable has already been synced. */
 }
 
 /* --- clock and random numbers --- */
 
-static uint64_t file_now_us(void *host)
+static uint64_t file_now_us(void *context)
 {
     struct timespec now;
 
-    (void)host;
+    (void)context;
     (void)clock_gettime(CLOCK_MONOTONIC, &now); /* Cannot fail with this clock. */
     return (uint64_t)now.tv_sec * 1000000 + (uint64_t)now.tv_nsec / 1000;
 }
 
-static int file_random(void *host, void *out, size_t bytes)
+static int file_random(void *context, void *out, size_t bytes)
 {
-    (void)host;
+    (void)context;
     ssize_t got = getrandom(out, bytes, 0);
     if (got < 0) {
         return -errno;

@@ -22,45 +22,46 @@ enum wal_file_mode {
 };
 
 struct wal_files {
-    void *host;
+    void *context;
 
     /* --- directories --- */
 
     /* Opens the directory. If it is missing, creates it and makes its name durable. */
-    int (*dir_open)(void *host, const char *path);
+    int (*dir_open)(void *context, const char *path);
     /* Calls on_name for each name in the directory, in any order, until it returns false. */
-    int (*dir_list)(void *host, int dir, bool (*on_name)(void *context, const char *name),
+    int (*dir_list)(void *owner, int dir, bool (*on_name)(void *context, const char *name),
                     void *context);
     /* Makes all creations, renames and deletions in the directory durable. */
-    int (*dir_sync)(void *host, int dir);
+    int (*dir_sync)(void *context, int dir);
     /* Creates the file if necessary, locks it and returns its handle. Closing the handle releases
      * the lock. Returns -EWOULDBLOCK if another process holds the lock. */
-    int (*lock)(void *host, int dir, const char *name);
+    int (*lock)(void *context, int dir, const char *name);
     /* Replaces `to` atomically. */
-    int (*rename)(void *host, int dir, const char *from, const char *to);
-    int (*unlink)(void *host, int dir, const char *name);
+    int (*rename)(void *context, int dir, const char *from, const char *to);
+    int (*unlink)(void *context, int dir, const char *name);
 
     /* --- files --- */
 
-    int (*open)(void *host, int dir, const char *name, enum wal_file_mode mode);
-    int (*size)(void *host, int file, uint64_t *bytes);
+    int (*open)(void *context, int dir, const char *name, enum wal_file_mode mode);
+    int (*size)(void *context, int file, uint64_t *bytes);
     /* Both may transfer fewer bytes than requested. pread returns 0 at the end of the file. */
-    ssize_t (*pread)(void *host, int file, void *out, size_t bytes, uint64_t offset);
-    ssize_t (*pwritev)(void *host, int file, const struct iovec *iov, int count, uint64_t offset);
+    ssize_t (*pread)(void *context, int file, void *out, size_t bytes, uint64_t offset);
+    ssize_t (*pwritev)(void *context, int file, const struct iovec *iov, int count,
+                       uint64_t offset);
     /* Allocates disk space for the first `bytes` bytes. Unwritten parts read as zeros. */
-    int (*allocate)(void *host, int file, uint64_t bytes);
+    int (*allocate)(void *context, int file, uint64_t bytes);
     /* The log never retries a failed sync, because the file's contents are unknown afterwards. */
-    int (*fdatasync)(void *host, int file);
+    int (*fdatasync)(void *context, int file);
     /* Advises the kernel to drop the file's cached pages, so that reads go to the disk. */
-    void (*forget)(void *host, int file);
-    void (*close)(void *host, int handle);
+    void (*forget)(void *context, int file);
+    void (*close)(void *context, int handle);
 
     /* --- clock and random numbers --- */
 
     /* Reads a monotonic clock, which must be CLOCK_MONOTONIC if there is a writer thread. */
-    uint64_t (*now_us)(void *host);
+    uint64_t (*now_us)(void *context);
     /* Fills `out` with at most 256 random bytes. */
-    int (*random)(void *host, void *out, size_t bytes);
+    int (*random)(void *context, void *out, size_t bytes);
 };
 
 /* The implementation that makes real system calls. */

@@ -21,19 +21,19 @@ struct wal_inspect {
 
 /* --- file functions that change nothing --- */
 
-static int inspect_dir_open(void *host, const char *path)
+static int inspect_dir_open(void *context, const char *path)
 {
-    (void)host;
+    (void)context;
     const int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     return fd < 0 ? -errno : fd;
 }
 
-static ssize_t inspect_pwritev(void *host, int file, const struct iovec *iov, int count,
+static ssize_t inspect_pwritev(void *context, int file, const struct iovec *iov, int count,
                                uint64_t offset)
 {
     size_t sum = 0;
 
-    (void)host;
+    (void)context;
     (void)file;
     (void)offset;
     for (int i = 0; i < count; i++) {
@@ -42,33 +42,33 @@ static ssize_t inspect_pwritev(void *host, int file, const struct iovec *iov, in
     return (ssize_t)sum;
 }
 
-static int inspect_sync(void *host, int handle)
+static int inspect_sync(void *context, int handle)
 {
-    (void)host;
+    (void)context;
     (void)handle;
     return 0;
 }
 
-static int inspect_allocate(void *host, int file, uint64_t bytes)
+static int inspect_allocate(void *context, int file, uint64_t bytes)
 {
-    (void)host;
+    (void)context;
     (void)file;
     (void)bytes;
     return 0;
 }
 
-static int inspect_rename(void *host, int dir, const char *from, const char *to)
+static int inspect_rename(void *context, int dir, const char *from, const char *to)
 {
-    (void)host;
+    (void)context;
     (void)dir;
     (void)from;
     (void)to;
     return 0;
 }
 
-static int inspect_unlink(void *host, int dir, const char *name)
+static int inspect_unlink(void *context, int dir, const char *name)
 {
-    (void)host;
+    (void)context;
     (void)dir;
     (void)name;
     return 0;
@@ -89,17 +89,17 @@ static struct wal_files inspect_files(void)
     return files;
 }
 
-static void inspect_on_durable(void *host, uint64_t sequence)
+static void inspect_on_durable(void *context, uint64_t sequence)
 {
-    (void)host;
+    (void)context;
     (void)sequence; /* Nothing is ever written. */
 }
 
 /* --- printing --- */
 
-static void inspect_on_segment(void *host, const char *name, const struct wal_header *header)
+static void inspect_on_segment(void *context, const char *name, const struct wal_header *header)
 {
-    struct wal_inspect *inspect = host;
+    struct wal_inspect *inspect = context;
 
     inspect->segments++;
     (void)fprintf(inspect->out,
@@ -138,10 +138,10 @@ static void inspect_configuration(struct wal_inspect *inspect, const struct wal_
     }
 }
 
-static void inspect_on_record(void *host, uint64_t segment_id, uint64_t offset,
+static void inspect_on_record(void *context, uint64_t segment_id, uint64_t offset,
                               const struct wal_record *record, const uint8_t *bytes)
 {
-    struct wal_inspect *inspect = host;
+    struct wal_inspect *inspect = context;
 
     (void)segment_id; /* inspect_on_segment has already printed it. */
     inspect->entries += record->type == WAL_RECORD_ENTRY ? 1 : 0;
@@ -218,7 +218,7 @@ int wal_inspect(const struct wal_inspect_options *options, FILE *out, char *mess
 {
     struct wal_inspect inspect = {.options = options, .out = out};
     const struct wal_observer observer = {
-        .host = &inspect, .on_segment = inspect_on_segment, .on_record = inspect_on_record};
+        .context = &inspect, .on_segment = inspect_on_segment, .on_record = inspect_on_record};
     const struct wal_files files = inspect_files();
     const struct wal_options wal_options = {
         .dir = options->dir, .on_durable = inspect_on_durable, .files = &files};
@@ -232,7 +232,7 @@ int wal_inspect(const struct wal_inspect_options *options, FILE *out, char *mess
     }
     wal.read_only = true;
     wal.observer = &observer;
-    wal.dir_fd = files.dir_open(files.host, options->dir);
+    wal.dir_fd = files.dir_open(files.context, options->dir);
     if (wal.dir_fd < 0) {
         rc = wal_error(message, wal.dir_fd == -ENOENT ? WAL_ENOTFOUND : WAL_EIO,
                        "%s: failed to open the directory: %s", options->dir, strerror(-wal.dir_fd));

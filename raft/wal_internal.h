@@ -304,11 +304,11 @@ struct wal_writer {
 
 /* Callbacks through which wal_inspect.c observes recovery. */
 struct wal_observer {
-    void *host;
-    void (*on_segment)(void *host, const char *name, const struct wal_header *header);
+    void *context;
+    void (*on_segment)(void *context, const char *name, const struct wal_header *header);
     /* Called for each record of a complete batch, in order, before the record is applied. `bytes`
      * points to the record and its payload. */
-    void (*on_record)(void *host, uint64_t segment_id, uint64_t offset,
+    void (*on_record)(void *context, uint64_t segment_id, uint64_t offset,
                       const struct wal_record *record, const uint8_t *bytes);
 };
 

@@ -105,7 +105,7 @@ static int wal_ids_list(struct wal *wal, struct wal_ids *out, char *message)
 {
     struct wal_ids ids = {0};
     int rc = WAL_OK;
-    int error = wal->files->dir_list(wal->files->host, wal->dir_fd, wal_ids_on_name, &ids);
+    int error = wal->files->dir_list(wal->files->context, wal->dir_fd, wal_ids_on_name, &ids);
 
     if (error != 0) {
         rc = wal_error(message, WAL_EIO, "%s: failed to list the directory: %s", wal->options.dir,
@@ -140,7 +140,7 @@ static int wal_scan_read(struct wal_scan *scan)
     scan->written = 0;
     while (done < scan->size) {
         const uint64_t left = scan->size - done;
-        ssize_t got = files->pread(files->host, scan->fd, part,
+        ssize_t got = files->pread(files->context, scan->fd, part,
                                    left < sizeof(part) ? (size_t)left : sizeof(part), done);
         if (got == -EINTR) {
             continue;
@@ -166,12 +166,12 @@ static int wal_scan_load(struct wal_scan *scan, uint64_t id, bool sync)
     const struct wal_files *files = scan->wal->files;
 
     wal_segment_name(id, scan->name);
-    scan->fd = files->open(files->host, scan->wal->dir_fd, scan->name,
+    scan->fd = files->open(files->context, scan->wal->dir_fd, scan->name,
                            scan->wal->read_only ? WAL_FILE_READ : WAL_FILE_WRITE);
     if (scan->fd < 0) {
         return wal_scan_errno(scan, -scan->fd, "open");
     }
-    int error = files->size(files->host, scan->fd, &scan->size);
+    int error = files->size(files->context, scan->fd, &scan->size);
     if (error != 0) {
         return wal_scan_errno(scan, -error, "stat");
     }
@@ -182,11 +182,11 @@ static int wal_scan_load(struct wal_scan *scan, uint64_t id, bool sync)
         /* A killed process may have left unsynced data, which must be durable before the server
          * acts on it. After a failed sync, the page cache may also differ from the disk, so drop
          * the cached pages before reading. */
-        error = files->fdatasync(files->host, scan->fd);
+        error = files->fdatasync(files->context, scan->fd);
         if (error != 0) {
             return wal_scan_errno(scan, -error, "sync");
         }
-        files->forget(files->host, scan->fd);
+        files->forget(files->context, scan->fd);
     }
     scan->bytes = calloc(1, scan->size == 0 ? 1 : scan->size);
     if (scan->bytes == NULL) {
@@ -201,7 +201,7 @@ static void wal_scan_unload(struct wal_scan *scan)
     free(scan->bytes);
     scan->bytes = NULL;
     if (scan->fd >= 0) {
-        scan->wal->files->close(scan->wal->files->host, scan->fd);
+        scan->wal->files->close(scan->wal->files->context, scan->fd);
         scan->fd = -1;
     }
 }
@@ -319,8 +319,8 @@ static int wal_scan_apply(struct wal_scan *scan, uint64_t from, uint64_t to)
         struct wal_record record = wal_record_head(scan->bytes + at);
         record.batch = scan->batch;
         if (scan->wal->observer != NULL) {
-            scan->wal->observer->on_record(scan->wal->observer->host, scan->header.id, at, &record,
-                                           scan->bytes + at);
+            scan->wal->observer->on_record(scan->wal->observer->context, scan->header.id, at,
+                                           &record, scan->bytes + at);
         }
         switch ((enum wal_record_type)record.type) {
         case WAL_RECORD_ENTRY:
@@ -507,11 +507,11 @@ static int wal_scan_cut(struct wal_scan *scan)
         changed = true;
     }
     if (error == 0 && scan->size < scan->header.bytes) {
-        error = files->allocate(files->host, scan->fd, scan->header.bytes);
+        error = files->allocate(files->context, scan->fd, scan->header.bytes);
         changed = true;
     }
     if (error == 0 && changed) {
-        error = files->fdatasync(files->host, scan->fd);
+        error = files->fdatasync(files->context, scan->fd);
     }
     return error == 0 ? WAL_OK : wal_scan_errno(scan, -error, "discard an incomplete write");
 }
@@ -592,7 +592,7 @@ static int wal_scan_segment(struct wal_scan *scan, struct wal_scan *before, uint
         return wal_error(scan->message, WAL_ENOMEM, "out of memory for the list of segments");
     }
     if (scan->wal->observer != NULL) {
-        scan->wal->observer->on_segment(scan->wal->observer->host, scan->name, &scan->header);
+        scan->wal->observer->on_segment(scan->wal->observer->context, scan->name, &scan->header);
     }
     rc = wal_scan_batches(scan);
     if (rc != WAL_OK) {
@@ -655,7 +655,7 @@ static int wal_recover_segments(struct wal *wal, const uint64_t *ids, size_t cou
  * durable. */
 static int wal_recover_names(struct wal *wal, char *message)
 {
-    const int error = wal->read_only ? 0 : wal->files->dir_sync(wal->files->host, wal->dir_fd);
+    const int error = wal->read_only ? 0 : wal->files->dir_sync(wal->files->context, wal->dir_fd);
 
     return error == 0 ? WAL_OK
                       : wal_error(message, WAL_EIO, "%s: failed to sync the directory: %s",

@@ -25,7 +25,7 @@ int wal_write_all(const struct wal_files *files, int file, struct iovec *iov, si
                   uint64_t offset)
 {
     while (count > 0) {
-        ssize_t written = files->pwritev(files->host, file, iov, (int)count, offset);
+        ssize_t written = files->pwritev(files->context, file, iov, (int)count, offset);
         if (written == -EINTR) {
             continue;
         }

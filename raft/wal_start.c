@@ -39,15 +39,15 @@ struct wal_start {
     char *message;
 };
 
-static void wal_start_on_durable(void *host, uint64_t sequence)
+static void wal_start_on_durable(void *context, uint64_t sequence)
 {
-    (void)host;
+    (void)context;
     (void)sequence; /* wal_close waits until the write is durable. */
 }
 
-static void wal_start_on_failed(void *host, const char *message)
+static void wal_start_on_failed(void *context, const char *message)
 {
-    struct wal_start *start = host;
+    struct wal_start *start = context;
 
     start->failed = true;
     (void)snprintf(start->message, WAL_ERROR_BYTES_MAX, "%s", message);
@@ -59,7 +59,7 @@ int wal_reset_closed(const struct wal_options *options, raft_index index, raft_t
     struct wal_start start = {.message = message};
     const struct wal_options own = {.dir = options->dir,
                                     .segment_bytes = options->segment_bytes,
-                                    .host = &start,
+                                    .context = &start,
                                     .on_durable = wal_start_on_durable,
                                     .on_failed = wal_start_on_failed,
                                     .files = options->files,

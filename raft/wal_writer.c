@@ -32,7 +32,7 @@ static bool wal_is_passing(int error)
 
 static uint64_t wal_now_us(const struct wal *wal)
 {
-    return wal->files->now_us(wal->files->host);
+    return wal->files->now_us(wal->files->context);
 }
 
 /* --- segments --- */
@@ -43,24 +43,24 @@ static int wal_writer_spare_make(struct wal *wal, uint64_t bytes, char *message,
     const char *what = "delete the old spare file before creating";
     int fd = -1;
 
-    *error = files->unlink(files->host, wal->dir_fd, wal_spare_name);
+    *error = files->unlink(files->context, wal->dir_fd, wal_spare_name);
     if (*error != 0 && *error != -ENOENT) {
         goto fail;
     }
     what = "create";
-    fd = files->open(files->host, wal->dir_fd, wal_spare_name, WAL_FILE_CREATE);
+    fd = files->open(files->context, wal->dir_fd, wal_spare_name, WAL_FILE_CREATE);
     if (fd < 0) {
         *error = fd;
         goto fail;
     }
     what = "preallocate";
-    *error = files->allocate(files->host, fd, bytes);
+    *error = files->allocate(files->context, fd, bytes);
     if (*error != 0) {
         goto fail;
     }
     /* Sync now, so that later syncs of the segment do not have to write its size. */
     what = "sync";
-    *error = files->fdatasync(files->host, fd);
+    *error = files->fdatasync(files->context, fd);
     if (*error != 0) {
         goto fail;
     }
@@ -72,8 +72,8 @@ static int wal_writer_spare_make(struct wal *wal, uint64_t bytes, char *message,
 
 fail:
     if (fd >= 0) {
-        files->close(files->host, fd); /* The file contains no data. */
-        (void)files->unlink(files->host, wal->dir_fd, wal_spare_name);
+        files->close(files->context, fd); /* The file contains no data. */
+        (void)files->unlink(files->context, wal->dir_fd, wal_spare_name);
     }
     return wal_error(message, WAL_EIO, "%s/%s: failed to %s a segment of %" PRIu64 " bytes: %s",
                      wal->options.dir, wal_spare_name, what, bytes, strerror(-*error));
@@ -95,9 +95,9 @@ int wal_writer_spare(struct wal *wal, uint64_t bytes, char *message, int *error)
         return WAL_OK;
     }
     /* Extend the spare for a write that is larger than a normal segment. */
-    *error = files->allocate(files->host, writer->spare_fd, bytes);
+    *error = files->allocate(files->context, writer->spare_fd, bytes);
     if (*error == 0) {
-        *error = files->fdatasync(files->host, writer->spare_fd);
+        *error = files->fdatasync(files->context, writer->spare_fd);
     }
     if (*error != 0) {
         return wal_error(message, WAL_EIO,
@@ -122,7 +122,7 @@ int wal_writer_seal(struct wal *wal, int fd, struct wal_segment *segment, uint64
     wal_record_seal(&wal->crc32c, segment->salt, batch, bytes);
     int error = wal_write_all(wal->files, fd, &iov, 1, end);
     if (error == 0) {
-        error = wal->files->fdatasync(wal->files->host, fd);
+        error = wal->files->fdatasync(wal->files->context, fd);
     }
     if (error != 0) {
         wal_segment_name(segment->id, name);
@@ -142,7 +142,7 @@ static int wal_writer_settle(struct wal *wal, const struct wal_segment *segment,
     if (wal->writer.mark_due) {
         return WAL_OK; /* No closing mark follows the last batch. */
     }
-    const int error = wal->files->fdatasync(wal->files->host, wal->writer.fd);
+    const int error = wal->files->fdatasync(wal->files->context, wal->writer.fd);
     if (error != 0) {
         wal_segment_name(segment->id, name);
         return wal_error(message, WAL_EIO, "%s/%s: failed to sync the segment: %s",
@@ -163,13 +163,13 @@ static int wal_writer_publish(struct wal *wal, const struct wal_header *header, 
     wal_header_encode(&wal->crc32c, header, bytes);
     int error = wal_write_all(files, wal->writer.spare_fd, &iov, 1, 0);
     if (error == 0) {
-        error = files->fdatasync(files->host, wal->writer.spare_fd);
+        error = files->fdatasync(files->context, wal->writer.spare_fd);
     }
     if (error == 0) {
-        error = files->rename(files->host, wal->dir_fd, wal_spare_name, name);
+        error = files->rename(files->context, wal->dir_fd, wal_spare_name, name);
     }
     if (error == 0) {
-        error = files->dir_sync(files->host, wal->dir_fd);
+        error = files->dir_sync(files->context, wal->dir_fd);
     }
     if (error != 0) {
         return wal_error(message, WAL_EIO, "%s/%s: failed to create the segment: %s",
@@ -197,7 +197,7 @@ int wal_writer_roll(struct wal *wal, uint64_t bytes, char *message, int *error)
         .vote = writer->vote,
         .prev_end = old == NULL ? 0 : writer->end,
     };
-    int rc_random = wal->files->random(wal->files->host, &header.salt, sizeof(header.salt));
+    int rc_random = wal->files->random(wal->files->context, &header.salt, sizeof(header.salt));
     if (rc_random != 0) {
         return wal_error(message, WAL_EIO, "failed to generate a random salt for a new segment: %s",
                          strerror(-rc_random));
@@ -217,7 +217,7 @@ int wal_writer_roll(struct wal *wal, uint64_t bytes, char *message, int *error)
         if (rc != WAL_OK) {
             return rc;
         }
-        wal->files->close(wal->files->host, writer->fd); /* The file is fully synced. */
+        wal->files->close(wal->files->context, writer->fd); /* The file is fully synced. */
         writer->fd = -1;
     }
     struct wal_segment *segment = wal_segment_new(&header);
@@ -249,7 +249,7 @@ static void wal_writer_fail(struct wal *wal)
     wal->shared.failed = true;
     (void)pthread_mutex_unlock(&wal->shared.lock);
     if (wal->options.on_failed != NULL) {
-        wal->options.on_failed(wal->options.host, wal->writer.message);
+        wal->options.on_failed(wal->options.context, wal->writer.message);
     }
 }
 
@@ -258,7 +258,7 @@ static void wal_writer_full_set(struct wal *wal, bool full)
     if (wal->writer.full != full) {
         wal->writer.full = full;
         if (wal->options.on_full != NULL) {
-            wal->options.on_full(wal->options.host, full);
+            wal->options.on_full(wal->options.context, full);
         }
     }
 }
@@ -279,9 +279,9 @@ static int wal_writer_trim(struct wal *wal, bool *worked)
     *worked = from < to;
     for (uint64_t id = from; id < to; id++) {
         wal_segment_name(id, name);
-        int error = files->unlink(files->host, wal->dir_fd, name);
+        int error = files->unlink(files->context, wal->dir_fd, name);
         if (error == 0 || error == -ENOENT) {
-            error = files->dir_sync(files->host, wal->dir_fd);
+            error = files->dir_sync(files->context, wal->dir_fd);
         }
         if (error != 0) {
             return wal_error(wal->writer.message, WAL_EIO,
@@ -424,7 +424,7 @@ static int wal_writer_put(struct wal *wal, const struct wal_batch *batch, uint8_
         return WAL_OK;
     }
     const uint64_t before_us = wal_now_us(wal);
-    error = wal->files->fdatasync(wal->files->host, writer->fd);
+    error = wal->files->fdatasync(wal->files->context, writer->fd);
     writer->sync_us = wal_now_us(wal) - before_us;
     if (error != 0) {
         wal_segment_name(writer->segment->id, name);
@@ -525,7 +525,7 @@ static void wal_writer_count(struct wal *wal, const struct wal_batch *batch)
     wal_histogram_add(stats->batch_entries_histogram, batch->entries);
     (void)pthread_mutex_unlock(&wal->shared.lock);
     if (wal->options.on_synced != NULL) {
-        wal->options.on_synced(wal->options.host, sync_us, batch->entries, batch->bytes);
+        wal->options.on_synced(wal->options.context, sync_us, batch->entries, batch->bytes);
     }
 }
 
@@ -591,7 +591,7 @@ static int wal_writer_commit(struct wal *wal, struct wal_batch *batch)
     (void)pthread_mutex_unlock(&shared->lock);
     atomic_fetch_sub(&shared->pending_bytes, batch->bytes);
     *batch = (struct wal_batch){0};
-    wal->options.on_durable(wal->options.host, sequence);
+    wal->options.on_durable(wal->options.context, sequence);
     return WAL_OK;
 }
 
@@ -658,7 +658,7 @@ static int wal_writer_finish(struct wal *wal)
     if (rc != WAL_OK) {
         return rc;
     }
-    int error = wal->files->fdatasync(wal->files->host, wal->writer.fd);
+    int error = wal->files->fdatasync(wal->files->context, wal->writer.fd);
     if (error != 0) {
         return wal_error(wal->writer.message, WAL_EIO, "%s: failed to sync the log at shutdown: %s",
                          wal->options.dir, strerror(-error));

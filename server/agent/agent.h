@@ -44,21 +44,21 @@ enum { AGENT_PROPOSALS_MAX = 4 }; /* writes to the catalog in flight */
  * All on the loop. Each call is answered exactly once, even after agent_free; what it is given is
  * borrowed for the call. */
 struct agent_catalog {
-    void *host; /* first argument of all */
+    void *context; /* first argument of all */
     /* `stale`: an answer of any age will do. It may come before the call returns. */
-    void (*fetch)(void *host, struct slice node, bool stale,
+    void (*fetch)(void *context, struct slice node, bool stale,
                   const struct agent_catalog_reader *reader);
     /* The two writes are answered later, never from inside the call; with COMMAND_DENIED if the
      * token lacks a right. */
-    void (*send_register)(void *host, struct slice token,
+    void (*send_register)(void *owner, struct slice token,
                           const struct catalog_registration *registration, agent_catalog_done done,
                           void *context);
     /* Takes out a service with its checks, or a check; the other id is empty. */
-    void (*send_deregister)(void *host, struct slice token, struct slice node,
+    void (*send_deregister)(void *owner, struct slice token, struct slice node,
                             struct slice service_id, struct slice check_id, agent_catalog_done done,
                             void *context);
     /* Of the write that has just ended, for the log. */
-    const char *(*strerror)(void *host, int error);
+    const char *(*strerror)(void *context, int error);
 };
 
 /* All borrowed until agent_free has returned; the loop must run once more after that. */
@@ -72,8 +72,8 @@ struct agent_options {
     struct tls_context *const *tls;
     struct agent_catalog catalog;
     /* On the loop: the catalog has what is true of this node now, see agent_settle. May be NULL. */
-    void (*on_settled)(void *host);
-    void *host;
+    void (*on_settled)(void *context);
+    void *context;
 };
 
 /* Loads what was kept on disk and the configuration's definitions; starts checks and

@@ -200,5 +200,5 @@ void agent_alias_evaluate(struct agent_check *check)
     check->alias_fetch = fetch;
     /* A stale answer will do: an alias is late anyway, and a cluster without a leader says nothing
      * about the health of the service. */
-    catalog->fetch(catalog->host, check->spec.alias_node, true, &reader);
+    catalog->fetch(catalog->context, check->spec.alias_node, true, &reader);
 }

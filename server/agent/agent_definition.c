@@ -154,9 +154,9 @@ struct agent_definition_visit {
     struct errmsg *err;
 };
 
-static int agent_definition_decode_check(void *host, const json_t *check)
+static int agent_definition_decode_check(void *context, const json_t *check)
 {
-    const struct agent_definition_visit *visit = host;
+    const struct agent_definition_visit *visit = context;
     struct agent_check_definition definition;
 
     return agent_definition_read_check(check, visit->origin, &definition, visit->err);
@@ -181,20 +181,20 @@ int agent_definition_read_service(const json_t *json, enum agent_origin origin,
 }
 
 int agent_definition_visit_checks(const struct agent_service_definition *service,
-                                  int (*visit)(void *host, const json_t *check), void *host)
+                                  int (*visit)(void *context, const json_t *check), void *context)
 {
     size_t i;
     json_t *item;
 
     if (service->check != NULL && json_object_size(service->check) > 0) {
-        const int rc = visit(host, service->check);
+        const int rc = visit(context, service->check);
         if (rc != 0) {
             return rc;
         }
     }
     json_array_foreach(service->checks, i, item)
     {
-        const int rc = visit(host, item);
+        const int rc = visit(context, item);
         if (rc != 0) {
             return rc;
         }

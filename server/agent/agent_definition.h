@@ -104,7 +104,7 @@ int agent_definition_check_service(const struct agent_service_definition *servic
 /* The checks of a service's definition in order: Check, then Checks. Empty ones are left out as
  * Consul does. `visit` returns 0 to go on. */
 int agent_definition_visit_checks(const struct agent_service_definition *service,
-                                  int (*visit)(void *host, const json_t *check), void *host);
+                                  int (*visit)(void *context, const json_t *check), void *context);
 
 /* A copy without the named members (NULL ends the list; compared as json_decode does). Returns
  * owned, NULL without memory. */

@@ -157,8 +157,8 @@ struct agent {
     bool sync_is_late, store_is_late;
 
     /* agent_settle.c */
-    void (*on_settled)(void *host);
-    void *host;
+    void (*on_settled)(void *context);
+    void *context;
     bool settling;          /* the catalog may have of this node what is long past */
     bool settle_compared;   /* all was compared since then */
     uint64_t settle_due_ms; /* checks that have not run till then are not waited for */
@@ -225,7 +225,7 @@ void agent_check_note_foreign(struct agent *agent, struct slice id);
 /* A write to the catalog has ended: wakes the requests whose changes it has now. */
 void agent_wake_synced(struct agent *agent);
 /* The same for a write to disk; `host` is the agent. */
-void agent_on_stored(void *host);
+void agent_on_stored(void *context);
 void agent_on_wait_timer(uv_timer_t *timer);
 /* Wakes those that wait for a change and are due at `now_ms`; UINT64_MAX wakes all. One that waits
  * again from its callback is not woken twice. */
@@ -236,10 +236,10 @@ void agent_wake(struct agent *agent, uint64_t now_ms);
 /* Registers what the configuration defines. Stops at the first bad definition, with an error. */
 int agent_load_config(struct agent *agent, const struct config *config, struct errmsg *err);
 /* Registers a service or check from our disk. Logs and skips a bad one. `host` is the agent. */
-void agent_load_service(void *host, const json_t *document);
-void agent_load_check(void *host, const json_t *document);
+void agent_load_service(void *context, const json_t *document);
+void agent_load_check(void *context, const json_t *document);
 /* Restores the last status that a client sent for a TTL check, unless the TTL is over. */
-void agent_load_state(void *host, const json_t *document);
+void agent_load_state(void *context, const json_t *document);
 /* Writes to disk what a client sent for a TTL check, and when the TTL ends. */
 void agent_check_keep_state(const struct agent_check *check, struct slice output);
 

@@ -37,9 +37,9 @@ int agent_load_config(struct agent *agent, const struct config *config, struct e
     return AGENT_OK;
 }
 
-void agent_load_service(void *host, const json_t *document)
+void agent_load_service(void *context, const json_t *document)
 {
-    struct agent *agent = host;
+    struct agent *agent = context;
     struct errmsg err = {""};
     const json_t *json = json_object_get(document, "Service");
     struct agent_service_input input = {.agent = agent, .scripts = agent->scripts, .err = &err};
@@ -58,9 +58,9 @@ void agent_load_service(void *host, const json_t *document)
     }
 }
 
-void agent_load_check(void *host, const json_t *document)
+void agent_load_check(void *context, const json_t *document)
 {
-    struct agent *agent = host;
+    struct agent *agent = context;
     struct errmsg err = {""};
     const json_t *json = json_object_get(document, "Check");
     const char *id = json_string_value(json_object_get(json, "CheckID"));
@@ -119,9 +119,9 @@ void agent_check_keep_state(const struct agent_check *check, struct slice output
     json_decref(document);
 }
 
-void agent_load_state(void *host, const json_t *document)
+void agent_load_state(void *context, const json_t *document)
 {
-    struct agent *agent = host;
+    struct agent *agent = context;
     const char *id = json_string_value(json_object_get(document, "CheckID"));
     const char *status = json_string_value(json_object_get(document, "Status"));
     const char *output = json_string_value(json_object_get(document, "Output"));

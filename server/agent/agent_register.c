@@ -137,9 +137,9 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
 
 /* --- registering a service --- */
 
-int agent_service_validate_check(void *host, const json_t *json)
+int agent_service_validate_check(void *context, const json_t *json)
 {
-    struct agent_service_input *input = host;
+    struct agent_service_input *input = context;
     struct agent_check_definition check;
     enum agent_check_type type;
 
@@ -176,9 +176,9 @@ static void agent_service_next_check_id(struct agent_service_input *input, struc
     }
 }
 
-static int agent_service_vet_check(void *host, const json_t *json)
+static int agent_service_vet_check(void *context, const json_t *json)
 {
-    struct agent_service_input *input = host;
+    struct agent_service_input *input = context;
     struct agent_check_definition check;
     struct buffer id = {0};
     int rc = agent_definition_read_check(json, AGENT_ORIGIN_FILE, &check, input->err);
@@ -213,9 +213,9 @@ static int agent_service_vet(struct agent_service_input *input)
     return rc;
 }
 
-static int agent_service_add_check(void *host, const json_t *json)
+static int agent_service_add_check(void *context, const json_t *json)
 {
-    struct agent_service_input *input = host;
+    struct agent_service_input *input = context;
     struct agent_check_definition check;
     enum agent_check_type type = AGENT_CHECK_NONE;
     struct buffer id = {0};

@@ -58,7 +58,7 @@ uint64_t agent_settle_turn(struct agent *agent)
         agent_sync_oldest(agent) == UINT64_MAX && settle_checks_ran(agent)) {
         agent->settling = false;
         if (agent->on_settled != NULL) {
-            agent->on_settled(agent->host);
+            agent->on_settled(agent->context);
         }
         return UINT64_MAX;
     }

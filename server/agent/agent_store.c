@@ -44,8 +44,8 @@ struct agent_store {
     struct agent_store_job *first, *last; /* a worker has the first one if `working` */
     size_t job_count, job_bytes;          /* bytes: of all texts */
     uint64_t written;                     /* jobs that were done since the start */
-    void (*on_written)(void *host);
-    void *host;
+    void (*on_written)(void *context);
+    void *context;
 };
 
 /* FNV-1a, 64 bits, for file names. The id stands in the file: names only have to differ. */
@@ -196,7 +196,7 @@ static void agent_store_on_done(uv_work_t *work, int status)
     store->working = false;
     store->written++;
     if (store->on_written != NULL && !store->orphaned) {
-        store->on_written(store->host);
+        store->on_written(store->context);
     }
     agent_store_pump(store);
 }
@@ -220,8 +220,8 @@ static void agent_store_pump(struct agent_store *store)
     (void)rc;
 }
 
-int agent_store_new(uv_loop_t *loop, const char *data_dir, void (*on_written)(void *host),
-                    void *host, struct agent_store **out, struct errmsg *err)
+int agent_store_new(uv_loop_t *loop, const char *data_dir, void (*on_written)(void *context),
+                    void *context, struct agent_store **out, struct errmsg *err)
 {
     char path[AGENT_STORE_PATH_BYTES_MAX];
     struct agent_store *store = calloc(1, sizeof(*store));
@@ -232,7 +232,7 @@ int agent_store_new(uv_loop_t *loop, const char *data_dir, void (*on_written)(vo
     }
     store->loop = loop;
     store->on_written = on_written;
-    store->host = host;
+    store->context = context;
     for (int folder = AGENT_STORE_SERVICES; folder <= AGENT_STORE_STATES; folder++) {
         if (!agent_store_path(store, (enum agent_store_folder)folder, "", path)) {
             errno = ENAMETOOLONG;
@@ -328,7 +328,7 @@ static void agent_store_adopt(const struct agent_store *store, enum agent_store_
 }
 
 int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
-                     void (*visit)(void *host, const json_t *document), void *host,
+                     void (*visit)(void *context, const json_t *document), void *context,
                      struct errmsg *err)
 {
     char folder_path[AGENT_STORE_PATH_BYTES_MAX];
@@ -356,7 +356,7 @@ int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
                       problem);
         } else {
             agent_store_adopt(store, folder, path, document);
-            visit(host, document);
+            visit(context, document);
             json_decref(document);
         }
         free(entries[i]);

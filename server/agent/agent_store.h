@@ -25,8 +25,8 @@ struct agent_store;
 
 /* Creates the folders below data_dir. `on_written` is called on the loop after each file; NULL:
  * nobody waits. */
-int agent_store_new(uv_loop_t *loop, const char *data_dir, void (*on_written)(void *host),
-                    void *host, struct agent_store **out, struct errmsg *err);
+int agent_store_new(uv_loop_t *loop, const char *data_dir, void (*on_written)(void *context),
+                    void *context, struct agent_store **out, struct errmsg *err);
 /* Files that were asked for are still written, and the memory is freed after that: the loop must go
  * on. */
 void agent_store_free(struct agent_store *store);
@@ -35,7 +35,7 @@ void agent_store_free(struct agent_store *store);
  * `visit` borrows the document. Called at start, on the loop. AGENT_EINTERNAL when the folder
  * cannot be read: without what was kept the agent would take all of it out of the catalog. */
 int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
-                     void (*visit)(void *host, const json_t *document), void *host,
+                     void (*visit)(void *context, const json_t *document), void *context,
                      struct errmsg *err);
 
 /* Borrows both. A write that fails is logged: the object lives on until the next restart. What

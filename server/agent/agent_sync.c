@@ -390,7 +390,8 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
         agent_proposal_free(proposal);
         return;
     }
-    failure = error == 0 ? result->error.text : agent->catalog.strerror(agent->catalog.host, error);
+    failure =
+        error == 0 ? result->error.text : agent->catalog.strerror(agent->catalog.context, error);
     if (error == 0 && result->status == COMMAND_REFUSED) {
         /* The catalog refuses all services and checks of a node that it does not have. */
         outcome =
@@ -486,7 +487,7 @@ static void agent_send_register(struct agent *agent, struct agent_proposal *prop
         agent_sync_failed(agent, "out of memory");
     } else {
         agent_propose(agent, proposal);
-        agent->catalog.send_register(agent->catalog.host, proposal->token, &registration,
+        agent->catalog.send_register(agent->catalog.context, proposal->token, &registration,
                                      agent_proposal_on_done, proposal);
     }
     buffer_deinit(&tagged);
@@ -498,7 +499,7 @@ static void agent_send_deregister(struct agent *agent, struct agent_proposal *pr
                                   struct slice service_id, struct slice check_id)
 {
     agent_propose(agent, proposal);
-    agent->catalog.send_deregister(agent->catalog.host, proposal->token, agent_node_name(agent),
+    agent->catalog.send_deregister(agent->catalog.context, proposal->token, agent_node_name(agent),
                                    service_id, check_id, agent_proposal_on_done, proposal);
 }
 
@@ -769,7 +770,7 @@ static void agent_fetch_start(struct agent *agent)
     for (size_t i = 0; i < agent->check_count; i++) {
         agent->checks[i]->sync.seen = false;
     }
-    agent->catalog.fetch(agent->catalog.host, agent_node_name(agent), false, &reader);
+    agent->catalog.fetch(agent->catalog.context, agent_node_name(agent), false, &reader);
 }
 
 /* Sends changed outputs whose delay is over. Returns when the next one is due. */

@@ -145,9 +145,9 @@ void agent_wake_synced(struct agent *agent)
     }
 }
 
-void agent_on_stored(void *host)
+void agent_on_stored(void *context)
 {
-    struct agent *agent = host;
+    struct agent *agent = context;
 
     agent->store_is_late = false;
     agent_wake_synced(agent);

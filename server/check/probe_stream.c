@@ -56,7 +56,7 @@ static struct probe_stream *probe_stream_of(void *data)
 
 static void probe_stream_on_closed(struct stream *tcp)
 {
-    struct probe_stream *stream = probe_stream_of(tcp->host);
+    struct probe_stream *stream = probe_stream_of(tcp->context);
 
     if (stream->closed) {
         probe_stream_free_when_idle(stream);
@@ -110,14 +110,14 @@ static const char *probe_stream_errno_text(int uv_code)
 
 static uv_buf_t probe_stream_on_alloc(struct stream *tcp)
 {
-    struct probe_stream *stream = probe_stream_of(tcp->host);
+    struct probe_stream *stream = probe_stream_of(tcp->context);
 
     return uv_buf_init(stream->read_buffer, sizeof(stream->read_buffer));
 }
 
 static void probe_stream_on_read(struct stream *tcp, ssize_t count)
 {
-    struct probe_stream *stream = probe_stream_of(tcp->host);
+    struct probe_stream *stream = probe_stream_of(tcp->context);
 
     if (count > 0) {
         stream->events->on_receive(stream->context, slice_from(stream->read_buffer, (size_t)count));
@@ -149,7 +149,7 @@ static void probe_stream_ask(struct probe_stream *stream)
 static void probe_stream_on_secure(struct stream *tcp, int status)
 {
     if (status == 0) {
-        probe_stream_ask(probe_stream_of(tcp->host));
+        probe_stream_ask(probe_stream_of(tcp->context));
     } else {
         probe_stream_on_read(tcp, status);
     }
@@ -218,7 +218,7 @@ static void probe_stream_address_failed(struct probe_stream *stream, int uv_code
 
 static void probe_stream_on_connect(struct stream *tcp, int status)
 {
-    struct probe_stream *stream = probe_stream_of(tcp->host);
+    struct probe_stream *stream = probe_stream_of(tcp->context);
 
     if (status != 0) {
         probe_stream_address_failed(stream, status);

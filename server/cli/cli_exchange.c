@@ -59,7 +59,7 @@ static void exchange_moved(struct exchange *exchange)
 
 static void exchange_on_connect(struct stream *stream, int status)
 {
-    struct exchange *exchange = stream->host;
+    struct exchange *exchange = stream->context;
 
     exchange->connected = status == 0;
     exchange->status = status;
@@ -67,7 +67,7 @@ static void exchange_on_connect(struct stream *stream, int status)
 
 static uv_buf_t exchange_on_alloc(struct stream *stream)
 {
-    struct exchange *exchange = stream->host;
+    struct exchange *exchange = stream->context;
 
     return uv_buf_init(exchange->room, sizeof(exchange->room));
 }
@@ -106,7 +106,7 @@ static int exchange_take_body(struct exchange *exchange)
 
 static void exchange_on_read(struct stream *stream, ssize_t count)
 {
-    struct exchange *exchange = stream->host;
+    struct exchange *exchange = stream->context;
     const char *problem = NULL;
 
     if (exchange->answered || exchange->status != 0) {
@@ -130,7 +130,7 @@ static void exchange_on_read(struct stream *stream, ssize_t count)
 
 static void exchange_on_written(struct stream_write *write, int status)
 {
-    struct exchange *exchange = write->host;
+    struct exchange *exchange = write->context;
 
     /* A write error is ignored. A server that rejects a large body may respond and close early, and
      * the read callback reports the outcome. */
@@ -141,7 +141,7 @@ static void exchange_on_written(struct stream_write *write, int status)
 
 static void exchange_on_closed(struct stream *stream)
 {
-    ((struct exchange *)stream->host)->closed = true;
+    ((struct exchange *)stream->context)->closed = true;
 }
 
 /* --- connecting and sending --- */
@@ -235,7 +235,7 @@ static void exchange_write(struct exchange *exchange, struct slice bytes)
         return;
     }
     exchange->written = false;
-    exchange->write = (struct stream_write){.on_written = exchange_on_written, .host = exchange};
+    exchange->write = (struct stream_write){.on_written = exchange_on_written, .context = exchange};
     if (stream_write(&exchange->stream, &exchange->write, &part, 1) != 0) {
         /* The peer has closed the connection. The read callback reports the outcome. */
         exchange->written = true;

@@ -15,17 +15,17 @@
 #include "server/net/reload_socket.h"
 
 enum {
-    HOST_DRAIN_MS_MAX = 5000, /* how long an orderly stop waits for requests in flight */
-    HOST_CLOSE_MS_MAX = 5000, /* and then for what they closed to call back */
-    HOST_WATCHDOG_MS = 250,   /* how often the loop's stalls are measured on a server */
-    HOST_SLOW_MS = 1000,      /* and on a client agent, which rather sleeps */
-    HOST_STALL_MS_WARN = 500, /* a stall that is worth a line in the log */
-    HOST_SETTLED_MS = 5000,   /* by then the start is over */
+    DAEMON_DRAIN_MS_MAX = 5000, /* how long an orderly stop waits for requests in flight */
+    DAEMON_CLOSE_MS_MAX = 5000, /* and then for what they closed to call back */
+    DAEMON_WATCHDOG_MS = 250,   /* how often the loop's stalls are measured on a server */
+    DAEMON_SLOW_MS = 1000,      /* and on a client agent, which rather sleeps */
+    DAEMON_STALL_MS_WARN = 500, /* a stall that is worth a line in the log */
+    DAEMON_SETTLED_MS = 5000,   /* by then the start is over */
 };
 
-/* What only the life cycle needs: on host_run's stack. */
-struct host_life {
-    struct host *host;
+/* What only the life cycle needs: on daemon_run's stack. */
+struct daemon_life {
+    struct daemon *daemon;
     uv_loop_t loop;
     uv_signal_t on_term, on_int, on_hup;
     struct reload_socket reload_socket;
@@ -44,27 +44,27 @@ struct host_life {
     bool leave_requested;  /* it stops because /v1/agent/leave asked for it, not a signal */
 };
 
-static int host_prepare(struct host_life *life, struct errmsg *err)
+static int daemon_prepare(struct daemon_life *life, struct errmsg *err)
 {
-    struct host *host = life->host;
-    const char *dir = host->config->data_dir;
+    struct daemon *daemon = life->daemon;
+    const char *dir = daemon->config->data_dir;
 
     if (dir != NULL &&
         (process_make_folder(dir, err) != 0 || process_lock_folder(dir, &life->lock_fd, err) != 0 ||
-         (host->config->server && process_mark_folder(dir, err) != 0))) {
+         (daemon->config->server && process_mark_folder(dir, err) != 0))) {
         return -1;
     }
-    const int rc = process_choose_node_id(dir, host->config->node_id, host->config->server,
-                                          &host->node_id, err);
+    const int rc = process_choose_node_id(dir, daemon->config->node_id, daemon->config->server,
+                                          &daemon->node_id, err);
 
-    uuid_format(&host->node_id, host->node_id_text);
+    uuid_format(&daemon->node_id, daemon->node_id_text);
     return rc;
 }
 
 /* On standard output, in Consul's words, which scripts wait for. */
-static void host_print_banner(const struct host *host)
+static void daemon_print_banner(const struct daemon *daemon)
 {
-    const struct config *config = host->config;
+    const struct config *config = daemon->config;
 
     printf("==> Starting Proconsul agent...\n"
            "           Version: '%s' (answers as Consul %s)\n"
@@ -75,7 +75,7 @@ static void host_print_banner(const struct host *host)
            "       Client Addr: [%s] (HTTP: %d, DNS: %d)\n"
            "      Cluster Addr: %s (RPC: %d, LAN: %d)\n\n"
            "==> Log data will now stream in as it occurs:\n\n",
-           PROCONSUL_VERSION, PROCONSUL_CONSUL_VERSION, host->node_id_text, config->node_name,
+           PROCONSUL_VERSION, PROCONSUL_CONSUL_VERSION, daemon->node_id_text, config->node_name,
            config->datacenter, config->server ? "true" : "false",
            config->bootstrap ? "true" : "false", config->client_addr, config->http_port,
            config->dns_port, config->advertise_addr, config->server_port, config->serf_lan_port);
@@ -84,10 +84,10 @@ static void host_print_banner(const struct host *host)
 
 /* --- parts --- */
 
-struct link_identity host_identity(const struct host *host)
+struct link_identity daemon_identity(const struct daemon *daemon)
 {
-    const struct config *config = host->config;
-    struct link_identity self = {.id = host->node_id,
+    const struct config *config = daemon->config;
+    struct link_identity self = {.id = daemon->node_id,
                                  .serf_port = (uint16_t)config->serf_lan_port,
                                  .server_port =
                                      (uint16_t)(config->server ? config->server_port : 0)};
@@ -98,53 +98,54 @@ struct link_identity host_identity(const struct host *host)
     return self;
 }
 
-static void host_on_member(void *context, const struct member *member)
+static void daemon_on_member(void *context, const struct member *member)
 {
-    struct host *host = context;
+    struct daemon *daemon = context;
 
     (void)member;
-    if (host->agent != NULL) {
-        agent_cluster_size(host->agent, membership_count(host->membership));
+    if (daemon->agent != NULL) {
+        agent_cluster_size(daemon->agent, membership_count(daemon->membership));
     }
-    host->role->on_member(host->owner);
+    daemon->role->on_member(daemon->context);
 }
 
 /* What the catalog has of its services may be long past. */
-static void host_on_back(void *context)
+static void daemon_on_back(void *context)
 {
-    struct host *host = context;
+    struct daemon *daemon = context;
 
     log_write(LOG_INFO, "agent", "the others are heard again, comparing all with the catalog");
-    if (host->role->on_back != NULL) {
-        host->role->on_back(host->owner);
+    if (daemon->role->on_back != NULL) {
+        daemon->role->on_back(daemon->context);
     }
-    if (host->agent != NULL) { /* Else it has yet to start, and begins so. */
-        agent_settle(host->agent);
+    if (daemon->agent != NULL) { /* Else it has yet to start, and begins so. */
+        agent_settle(daemon->agent);
     }
 }
 
 /* As in Consul: the service manager starts a new attempt, or somebody looks. */
-static void host_on_alone(void *context)
+static void daemon_on_alone(void *context)
 {
-    const struct host *host = context;
+    const struct daemon *daemon = context;
 
-    uv_stop(host->loop);
+    uv_stop(daemon->loop);
 }
 
-static void host_on_gossip(void *context, const struct gossip_event *event)
+static void daemon_on_gossip(void *context, const struct gossip_event *event)
 {
-    struct host *host = context;
+    struct daemon *daemon = context;
 
-    v1_hear(&host->v1, event);
+    v1_hear(&daemon->v1, event);
 }
 
-int host_start_membership(struct host *host, const struct uuid *cluster_id, struct errmsg *err)
+int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id,
+                            struct errmsg *err)
 {
-    const struct config *config = host->config;
+    const struct config *config = daemon->config;
     const struct config_gossip *lan = &config->gossip_lan;
     struct membership_options options = {
-        .loop = host->loop,
-        .self = host_identity(host),
+        .loop = daemon->loop,
+        .self = daemon_identity(daemon),
         .bind_addr = config->serf_lan,
         .join = (const char *const *)config->retry_join,
         .join_count = config->retry_join_count,
@@ -168,98 +169,99 @@ int host_start_membership(struct host *host, const struct uuid *cluster_id, stru
         .send_plain = !config->encrypt_verify_outgoing,
         .allowed = (const char *const *)config->serf_lan_allowed,
         .allowed_count = config->serf_lan_allowed_count,
-        .on_change = host_on_member,
-        .on_event = host_on_gossip,
-        .on_back = host_on_back,
-        .on_alone = host_on_alone,
-        .host = host,
-        .metrics = host->metrics,
+        .on_change = daemon_on_member,
+        .on_event = daemon_on_gossip,
+        .on_back = daemon_on_back,
+        .on_alone = daemon_on_alone,
+        .context = daemon,
+        .metrics = daemon->metrics,
     };
 
     if (cluster_id != NULL) {
         options.self.cluster_id = *cluster_id;
     }
-    const int rc = membership_new(&options, &host->membership, err);
-    host->v1.membership = host->membership;
-    return rc != 0 ? rc : host_security_use_keys(host, err);
+    const int rc = membership_new(&options, &daemon->membership, err);
+    daemon->v1.membership = daemon->membership;
+    return rc != 0 ? rc : daemon_security_use_keys(daemon, err);
 }
 
-void host_stop_membership(struct host *host)
+void daemon_stop_membership(struct daemon *daemon)
 {
-    membership_free(host->membership);
-    host->membership = NULL;
+    membership_free(daemon->membership);
+    daemon->membership = NULL;
 }
 
-static void host_on_settled(void *context)
+static void daemon_on_settled(void *context)
 {
-    struct host *host = context;
+    struct daemon *daemon = context;
 
-    if (host->membership != NULL) { /* else a test's */
-        membership_synced(host->membership);
+    if (daemon->membership != NULL) { /* else a test's */
+        membership_synced(daemon->membership);
     }
 }
 
-int host_start_agent(struct host *host, const struct agent_catalog *catalog, struct errmsg *err)
+int daemon_start_agent(struct daemon *daemon, const struct agent_catalog *catalog,
+                       struct errmsg *err)
 {
     const struct agent_options options = {
-        .loop = host->loop,
-        .config = host->config,
-        .node_id = host->node_id_text,
-        .open_files = host->open_files_before,
-        .tls = host->config->tls_for_checks ? &host->trust.certified : NULL,
+        .loop = daemon->loop,
+        .config = daemon->config,
+        .node_id = daemon->node_id_text,
+        .open_files = daemon->open_files_before,
+        .tls = daemon->config->tls_for_checks ? &daemon->trust.certified : NULL,
         .catalog = *catalog,
-        .on_settled = host_on_settled,
-        .host = host,
+        .on_settled = daemon_on_settled,
+        .context = daemon,
     };
 
-    return agent_new(&options, &host->agent, err);
+    return agent_new(&options, &daemon->agent, err);
 }
 
-void host_stop_agent(struct host *host)
+void daemon_stop_agent(struct daemon *daemon)
 {
-    if (host->agent != NULL) {
-        host->v1.agent = NULL;
-        agent_free(host->agent);
-        host->agent = NULL;
+    if (daemon->agent != NULL) {
+        daemon->v1.agent = NULL;
+        agent_free(daemon->agent);
+        daemon->agent = NULL;
     }
 }
 
-int host_reload(struct host *host, struct errmsg *err)
+int daemon_reload(struct daemon *daemon, struct errmsg *err)
 {
-    struct host_certificates certificates;
+    struct daemon_certificates certificates;
     struct config *config;
     struct errmsg cause;
 
     log_write(LOG_INFO, "agent", "Reloading configuration...");
-    if (config_reload(host->config, &config, err) != 0) {
+    if (config_reload(daemon->config, &config, err) != 0) {
         log_write(LOG_ERROR, "agent", "Reload failed, all stays as it was: %s", err->text);
         return -1;
     }
-    if (host_certificates_read(config, &certificates, &cause) != 0) {
+    if (daemon_certificates_read(config, &certificates, &cause) != 0) {
         (void)errmsg_set(err, -1, "Failed reloading tls configuration: %.400s", cause.text);
         log_write(LOG_ERROR, "agent", "Reload failed, all stays as it was: %s", err->text);
         config_free(config);
         return -1;
     }
-    if (host->agent != NULL && agent_reload(host->agent, config, err) != 0) {
+    if (daemon->agent != NULL && agent_reload(daemon->agent, config, err) != 0) {
         log_write(LOG_ERROR, "agent", "Reload of services and checks failed: %s", err->text);
-        host_certificates_free(&certificates);
+        daemon_certificates_free(&certificates);
         config_free(config);
         return -1;
     }
     log_level_set(config->reloadable.log_level);
-    host_security_reload(host, config, &certificates);
-    host->role->reload(host->owner, config);
+    daemon_security_reload(daemon, config, &certificates);
+    daemon->role->reload(daemon->context, config);
     /* Others hold pointers into the configuration that we started with: it stays, and takes over
      * what can change. */
-    json_t *services = host->config->services;
-    json_t *checks = host->config->checks;
-    host->config->services = config->services;
-    host->config->checks = config->checks;
-    host->config->reloadable = config->reloadable;
-    host->config->dns.only_passing = config->dns.only_passing; /* The page asks for it. */
-    host_reload_http(host);
-    host_watches_set(host, host->stopping ? NULL : config);
+    json_t *services = daemon->config->services;
+    json_t *checks = daemon->config->checks;
+    daemon->config->services = config->services;
+    daemon->config->checks = config->checks;
+    daemon->config->reloadable = config->reloadable;
+    daemon->config->dns.only_passing = config->dns.only_passing; /* The page asks for it. */
+    daemon_reload_http(daemon);
+    daemon_watches_set(daemon, daemon->stopping ? NULL : config);
     config->services = services;
     config->checks = checks;
     config_free(config);
@@ -271,24 +273,24 @@ int host_reload(struct host *host, struct errmsg *err)
 
 /* --- signals --- */
 
-static void host_on_drained(void *context)
+static void daemon_on_drained(void *context)
 {
-    struct host *host = context;
+    struct daemon *daemon = context;
 
-    uv_stop(host->loop);
+    uv_stop(daemon->loop);
 }
 
-void host_drain(struct host *host)
+void daemon_drain(struct daemon *daemon)
 {
     /* They would hold the drain up: nothing else ends them. */
-    host_stop_monitor(host);
-    http_server_drain(host->http, HOST_DRAIN_MS_MAX, host_on_drained, host);
+    daemon_stop_monitor(daemon);
+    http_server_drain(daemon->http, DAEMON_DRAIN_MS_MAX, daemon_on_drained, daemon);
 }
 
 /* One that comes when the process is stopping already. */
-static void host_stop_signalled(void *context)
+static void daemon_stop_signalled(void *context)
 {
-    struct host_life *life = context;
+    struct daemon_life *life = context;
 
     if (life->leave_requested) {
         /* The first from outside, the service manager's as a rule: `consul leave`, and once that
@@ -301,70 +303,70 @@ static void host_stop_signalled(void *context)
     _exit(1); /* What was acknowledged is on disk already. */
 }
 
-static void host_on_signal(uv_signal_t *handle, int signal_number)
+static void daemon_on_signal(uv_signal_t *handle, int signal_number)
 {
-    struct host_life *life = handle->data;
-    struct host *host = life->host;
-    const struct config *config = host->config;
+    struct daemon_life *life = handle->data;
+    struct daemon *daemon = life->daemon;
+    const struct config *config = daemon->config;
     const bool interrupt = signal_number == SIGINT;
     struct errmsg ignored;
 
     if (signal_number == SIGHUP) {
         log_write(LOG_INFO, "agent", "Caught: signal=hangup");
-        (void)host_reload(host, &ignored); /* It was logged. */
+        (void)daemon_reload(daemon, &ignored); /* It was logged. */
         return;
     }
     log_write(LOG_INFO, "agent", "Caught: signal=%s", interrupt ? "interrupt" : "terminated");
-    if (host->stopping) {
-        host_stop_signalled(life);
+    if (daemon->stopping) {
+        daemon_stop_signalled(life);
         return;
     }
-    const bool leave = host->leaving ||
+    const bool leave = daemon->leaving ||
                        (interrupt ? !config->skip_leave_on_interrupt : config->leave_on_terminate);
     /* Consul's statuses: 0 only for one that leaves. */
     life->exit_status = leave ? 0 : 1;
     log_write(LOG_INFO, "agent",
               leave ? "Gracefully shutting down agent..." : "Graceful shutdown disabled. Exiting");
-    host->stopping = true;
-    host_watches_set(host, NULL);
+    daemon->stopping = true;
+    daemon_watches_set(daemon, NULL);
     process_notify("STOPPING=1");
-    life->leave_requested = host->leaving;
-    host->leaving = leave;
-    host->role->end(host->owner);
+    life->leave_requested = daemon->leaving;
+    daemon->leaving = leave;
+    daemon->role->end(daemon->context);
 }
 
 /* --- the loop --- */
 
 /* Due every life->watchdog_ms: as late as it comes, so long the loop was busy, or the process
  * stopped. */
-static void host_on_watchdog(uv_timer_t *handle)
+static void daemon_on_watchdog(uv_timer_t *handle)
 {
-    struct host_life *life = handle->data;
-    struct host *host = life->host;
+    struct daemon_life *life = handle->data;
+    struct daemon *daemon = life->daemon;
     const uint64_t now_ms = uv_hrtime() / 1000000;
     const uint64_t late_ms = duration_since_ms(life->watchdog_due_ms, now_ms);
 
     if (late_ms > life->stall_ms_max) {
         life->stall_ms_max = late_ms;
     }
-    if (late_ms > HOST_STALL_MS_WARN) {
+    if (late_ms > DAEMON_STALL_MS_WARN) {
         log_write(LOG_WARN, "agent", "the loop stalled: duration=%llums longest=%llums",
                   (unsigned long long)late_ms, (unsigned long long)life->stall_ms_max);
     }
-    metrics_time_ns(host->metrics, METRIC_LOOP_STALL, late_ms * 1000000);
-    metrics_gauge(host->metrics, METRIC_LOOP_STALL_MAX, (double)life->stall_ms_max);
-    if (!host->stopping) {
-        host->role->tick(host->owner, late_ms + life->watchdog_ms);
-        host_metrics_tick(host, now_ms);
-        host_coordinate_tick(host, now_ms);
-        host_watches_tick(host);
+    metrics_time_ns(daemon->metrics, METRIC_LOOP_STALL, late_ms * 1000000);
+    metrics_gauge(daemon->metrics, METRIC_LOOP_STALL_MAX, (double)life->stall_ms_max);
+    if (!daemon->stopping) {
+        daemon->role->tick(daemon->context, late_ms + life->watchdog_ms);
+        daemon_metrics_tick(daemon, now_ms);
+        daemon_coordinate_tick(daemon, now_ms);
+        daemon_watches_tick(daemon);
         activation_tick();
     }
     if (now_ms >= life->pulse_ms) {
         life->pulse_ms = now_ms + process_pulse();
     }
     if (now_ms >= life->trim_ms) {
-        life->trim_ms = now_ms + HOST_SETTLED_MS;
+        life->trim_ms = now_ms + DAEMON_SETTLED_MS;
         process_tame_allocator(true);
         process_trim();
     }
@@ -375,7 +377,7 @@ static void host_on_watchdog(uv_timer_t *handle)
     life->watchdog_due_ms = now_ms + life->watchdog_ms;
 }
 
-static int host_open_handles(struct host_life *life, struct errmsg *err)
+static int daemon_open_handles(struct daemon_life *life, struct errmsg *err)
 {
     uv_signal_t *const signals[] = {&life->on_term, &life->on_int, &life->on_hup};
     const int numbers[] = {SIGTERM, SIGINT, SIGHUP};
@@ -384,22 +386,22 @@ static int host_open_handles(struct host_life *life, struct errmsg *err)
     if (rc != 0) {
         return errmsg_set(err, -1, "cannot start the event loop: %s", uv_strerror(rc));
     }
-    life->host->loop = &life->loop;
+    life->daemon->loop = &life->loop;
     life->handles_open = true;
     (void)uv_timer_init(&life->loop, &life->close_guard); /* cannot fail, nor can these */
     (void)uv_timer_init(&life->loop, &life->watchdog);
     life->close_guard.data = life;
     life->watchdog.data = life;
-    life->watchdog_ms = life->host->config->server ? HOST_WATCHDOG_MS : HOST_SLOW_MS;
+    life->watchdog_ms = life->daemon->config->server ? DAEMON_WATCHDOG_MS : DAEMON_SLOW_MS;
     life->watchdog_due_ms = uv_hrtime() / 1000000 + life->watchdog_ms;
-    (void)uv_timer_start(&life->watchdog, host_on_watchdog, life->watchdog_ms, life->watchdog_ms);
+    (void)uv_timer_start(&life->watchdog, daemon_on_watchdog, life->watchdog_ms, life->watchdog_ms);
     uv_unref((uv_handle_t *)&life->watchdog);
     for (size_t i = 0; i < 3; i++) {
         const int init_rc = uv_signal_init(&life->loop, signals[i]);
 
         assert(init_rc == 0); /* fails on broken loops only */
         signals[i]->data = life;
-        rc = uv_signal_start(signals[i], host_on_signal, numbers[i]);
+        rc = uv_signal_start(signals[i], daemon_on_signal, numbers[i]);
         if (rc != 0) {
             return errmsg_set(err, -1, "cannot catch signals: %s", uv_strerror(rc));
         }
@@ -408,18 +410,18 @@ static int host_open_handles(struct host_life *life, struct errmsg *err)
     return 0;
 }
 
-static void host_on_close_guard(uv_timer_t *handle)
+static void daemon_on_close_guard(uv_timer_t *handle)
 {
-    const struct host_life *life = handle->data;
+    const struct daemon_life *life = handle->data;
 
-    log_write(LOG_ERROR, "agent", "parts of the %s did not close in %d ms", life->host->role->name,
-              HOST_CLOSE_MS_MAX);
+    log_write(LOG_ERROR, "agent", "parts of the %s did not close in %d ms",
+              life->daemon->role->name, DAEMON_CLOSE_MS_MAX);
     uv_stop(handle->loop);
 }
 
 /* Runs the loop until all that the parts closed has called back, bounded. False: something has not,
  * and may still use its memory. */
-static bool host_close_handles(struct host_life *life)
+static bool daemon_close_handles(struct daemon_life *life)
 {
     if (!life->handles_open) {
         return true;
@@ -429,7 +431,7 @@ static bool host_close_handles(struct host_life *life)
     uv_close((uv_handle_t *)&life->on_hup, NULL);
     uv_close((uv_handle_t *)&life->watchdog, NULL);
     reload_socket_close(&life->reload_socket);
-    (void)uv_timer_start(&life->close_guard, host_on_close_guard, HOST_CLOSE_MS_MAX, 0);
+    (void)uv_timer_start(&life->close_guard, daemon_on_close_guard, DAEMON_CLOSE_MS_MAX, 0);
     uv_unref((uv_handle_t *)&life->close_guard);
     (void)uv_run(&life->loop, UV_RUN_DEFAULT);
     uv_close((uv_handle_t *)&life->close_guard, NULL);
@@ -443,25 +445,25 @@ static bool host_close_handles(struct host_life *life)
 
 /* --- life --- */
 
-static int host_on_reload_request(void *context, struct errmsg *err)
+static int daemon_on_reload_request(void *context, struct errmsg *err)
 {
-    return host_reload(context, err);
+    return daemon_reload(context, err);
 }
 
-static int host_open_reload_socket(struct host_life *life, struct errmsg *err)
+static int daemon_open_reload_socket(struct daemon_life *life, struct errmsg *err)
 {
     const char *path = getenv("PROCONSUL_RELOAD_SOCKET");
 
     if (path == NULL) {
         return 0;
     }
-    life->reload_socket.reload = host_on_reload_request;
-    life->reload_socket.context = life->host;
+    life->reload_socket.reload = daemon_on_reload_request;
+    life->reload_socket.context = life->daemon;
     return reload_socket_open(&life->reload_socket, &life->loop, path, err);
 }
 
 /* The cluster's ports are never taken from the service manager. */
-static void host_note_cluster_ports(const struct config *config)
+static void daemon_note_cluster_ports(const struct config *config)
 {
     activation_note_port("gossip", SOCK_STREAM, config->serf_lan, (uint16_t)config->serf_lan_port);
     activation_note_port("gossip", SOCK_DGRAM, config->serf_lan, (uint16_t)config->serf_lan_port);
@@ -470,23 +472,23 @@ static void host_note_cluster_ports(const struct config *config)
     }
 }
 
-static int host_start(struct host_life *life, struct errmsg *err)
+static int daemon_start(struct daemon_life *life, struct errmsg *err)
 {
-    struct host *host = life->host;
-    const struct config *config = host->config;
+    struct daemon *daemon = life->daemon;
+    const struct config *config = daemon->config;
 
-    if (activation_begin(err) != 0 || host_prepare(life, err) != 0 ||
-        host_open_handles(life, err) != 0 || host_open_reload_socket(life, err) != 0) {
+    if (activation_begin(err) != 0 || daemon_prepare(life, err) != 0 ||
+        daemon_open_handles(life, err) != 0 || daemon_open_reload_socket(life, err) != 0) {
         return -1;
     }
-    host_note_cluster_ports(config);
+    daemon_note_cluster_ports(config);
     if (!log_is_json()) {
-        host_print_banner(host);
+        daemon_print_banner(daemon);
     }
     log_write(LOG_INFO, "agent", "Starting Proconsul: version=%s node=%s id=%s", PROCONSUL_VERSION,
-              config->node_name, host->node_id_text);
-    if (host_metrics_start(host, err) != 0 || host_security_start(host, err) != 0 ||
-        host->role->start(host->owner, err) != 0) {
+              config->node_name, daemon->node_id_text);
+    if (daemon_metrics_start(daemon, err) != 0 || daemon_security_start(daemon, err) != 0 ||
+        daemon->role->start(daemon->context, err) != 0) {
         return -1;
     }
     if (config->pid_file != NULL) {
@@ -498,9 +500,9 @@ static int host_start(struct host_life *life, struct errmsg *err)
             log_write(LOG_WARN, "agent", "%s", err->text);
         }
     }
-    host_security_report(host);
+    daemon_security_report(daemon);
     activation_end();
-    host_watches_set(host, config);
+    daemon_watches_set(daemon, config);
     process_notify("READY=1");
     if (log_is_json()) {
         log_write(LOG_INFO, "agent", "Consul agent running!");
@@ -511,22 +513,23 @@ static int host_start(struct host_life *life, struct errmsg *err)
     return 0;
 }
 
-int host_run(struct host *host, const struct host_role *role, void *owner, struct config *config)
+int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *context,
+               struct config *config)
 {
-    struct host_life life = {.host = host, .lock_fd = -1, .exit_status = 1};
+    struct daemon_life life = {.daemon = daemon, .lock_fd = -1, .exit_status = 1};
     struct errmsg err = {""};
 
-    host->role = role;
-    host->owner = owner;
-    host->config = config;
+    daemon->role = role;
+    daemon->context = context;
+    daemon->config = config;
     log_level_set(config->reloadable.log_level);
     process_tame_allocator(false);
     process_reset_signals();
-    host->open_files_before = process_raise_open_files();
+    daemon->open_files_before = process_raise_open_files();
 
-    if (host_start(&life, &err) == 0) {
+    if (daemon_start(&life, &err) == 0) {
         life.watchdog_due_ms = uv_hrtime() / 1000000 + life.watchdog_ms;
-        life.settled_ms = uv_hrtime() / 1000000 + HOST_SETTLED_MS;
+        life.settled_ms = uv_hrtime() / 1000000 + DAEMON_SETTLED_MS;
         (void)uv_run(&life.loop, UV_RUN_DEFAULT);
         log_write(LOG_INFO, "agent", "Requesting shutdown");
     } else {
@@ -537,13 +540,13 @@ int host_run(struct host *host, const struct host_role *role, void *owner, struc
         (void)fprintf(stderr, "==> %s\n", err.text);
     }
 
-    const bool guarded = process_guard_start(host_stop_signalled, &life);
-    host_watches_set(host, NULL);
-    role->stop(owner);
+    const bool guarded = process_guard_start(daemon_stop_signalled, &life);
+    daemon_watches_set(daemon, NULL);
+    role->stop(context);
     if (guarded) {
         process_guard_end();
     }
-    const bool closed = host_close_handles(&life);
+    const bool closed = daemon_close_handles(&life);
     if (life.pid_file_written) {
         (void)unlink(config->pid_file); /* an operator may have been faster */
     }
@@ -556,8 +559,8 @@ int host_run(struct host *host, const struct host_role *role, void *owner, struc
         (void)fflush(stdout);
         _exit(life.exit_status); /* A worker hangs, on a disk or a name server: exit() waits. */
     }
-    host_security_stop(host);
-    metrics_free(host->metrics);
+    daemon_security_stop(daemon);
+    metrics_free(daemon->metrics);
     config_free(config);
     return life.exit_status;
 }

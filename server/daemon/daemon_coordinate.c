@@ -26,17 +26,17 @@ static bool has_moved(const struct gossip_coordinate *told, const struct gossip_
            COORDINATE_MOVED_S;
 }
 
-void host_coordinate_tick(struct host *host, uint64_t now_ms)
+void daemon_coordinate_tick(struct daemon *daemon, uint64_t now_ms)
 {
-    struct host_coordinate *told = &host->coordinate;
+    struct daemon_coordinate *told = &daemon->coordinate;
     uint16_t random;
 
-    if (now_ms < told->look_ms || host->config->disable_coordinates) {
+    if (now_ms < told->look_ms || daemon->config->disable_coordinates) {
         return;
     }
     const bool first = told->look_ms == 0;
     const struct gossip_coordinate *own =
-        gossip_coordinate(pool_gossip(membership_pool(host->membership)));
+        gossip_coordinate(pool_gossip(membership_pool(daemon->membership)));
 
     const uint32_t delay_ms = first ? COORDINATE_FIRST_MS : COORDINATE_LOOK_MS;
     random_bytes(&random, sizeof(random)); /* So that not all agents come at once. */
@@ -44,6 +44,6 @@ void host_coordinate_tick(struct host *host, uint64_t now_ms)
     if (!first && (now_ms >= told->again_ms || has_moved(&told->value, own))) {
         told->value = *own;
         told->again_ms = now_ms + COORDINATE_AGAIN_MS;
-        host->role->tell_coordinate(host->owner);
+        daemon->role->tell_coordinate(daemon->context);
     }
 }

@@ -42,13 +42,13 @@ static const struct {
     {METRIC_DNS_UNCONFIRMED, offsetof(struct dns_stats, unconfirmed)},
 };
 
-struct host_dns {
-    struct host *host;
-    struct host_dns_source source;
+struct daemon_dns {
+    struct daemon *daemon;
+    struct daemon_dns_source source;
     struct dns_server *server;
     uv_timer_t timer;
     uv_async_t async; /* a DNS thread wants the store confirmed */
-    struct host_recursors *recursors;
+    struct daemon_recursors *recursors;
     uint64_t confirming; /* the ticket up to which the source confirms; 0: it does not */
     uint64_t metrics_ms; /* when the metrics are due */
     struct dns_times domain_times, reverse_times; /* as the metrics know them */
@@ -82,9 +82,9 @@ static void dns_tell_times(struct metrics *metrics, int metric, const struct dns
     *seen = *now;
 }
 
-static void dns_tell_metrics(struct host_dns *dns)
+static void dns_tell_metrics(struct daemon_dns *dns)
 {
-    struct metrics *metrics = dns->host->metrics;
+    struct metrics *metrics = dns->daemon->metrics;
     struct dns_stats stats;
 
     dns_server_stats(dns->server, &stats);
@@ -102,11 +102,11 @@ static void dns_tell_metrics(struct host_dns *dns)
 
 static void dns_on_timer(uv_timer_t *timer)
 {
-    struct host_dns *dns = timer->data;
+    struct daemon_dns *dns = timer->data;
     const uint64_t now_ms = uv_now(timer->loop);
 
     dns->source.tick(dns->source.context, dns->server);
-    host_recursors_tick(dns->recursors, dns->server);
+    daemon_recursors_tick(dns->recursors, dns->server);
     if (now_ms >= dns->metrics_ms) {
         dns->metrics_ms = now_ms + METRICS_MS;
         dns_tell_metrics(dns);
@@ -117,7 +117,7 @@ static void dns_on_timer(uv_timer_t *timer)
 
 static void dns_on_async(uv_async_t *async)
 {
-    struct host_dns *dns = async->data;
+    struct daemon_dns *dns = async->data;
 
     if (dns->confirming == 0) {
         /* Take the ticket before the source begins: it covers all requests up to now. */
@@ -126,7 +126,7 @@ static void dns_on_async(uv_async_t *async)
     }
 }
 
-void host_dns_confirmed(struct host_dns *dns, bool good)
+void daemon_dns_confirmed(struct daemon_dns *dns, bool good)
 {
     const uint64_t wanted = dns->confirming;
 
@@ -145,16 +145,16 @@ void host_dns_confirmed(struct host_dns *dns, bool good)
 /* From a DNS thread. */
 static void dns_confirm(void *context)
 {
-    struct host_dns *dns = context;
+    struct daemon_dns *dns = context;
 
     (void)uv_async_send(&dns->async); /* fails on closed handles only */
 }
 
 /* --- life --- */
 
-static int dns_open_handles(struct host_dns *dns, struct errmsg *err)
+static int dns_open_handles(struct daemon_dns *dns, struct errmsg *err)
 {
-    uv_loop_t *loop = dns->host->loop;
+    uv_loop_t *loop = dns->daemon->loop;
 
     if (uv_async_init(loop, &dns->async, dns_on_async) != 0) {
         return errmsg_set(err, -1, "cannot start DNS: no event handle");
@@ -170,7 +170,7 @@ static int dns_open_handles(struct host_dns *dns, struct errmsg *err)
 
 static void dns_on_closed(uv_handle_t *handle)
 {
-    struct host_dns *dns = handle->data;
+    struct daemon_dns *dns = handle->data;
 
     assert(dns->handles > 0);
     dns->handles--;
@@ -185,9 +185,9 @@ static int dns_take_socket(int type, const struct sockaddr *address)
 }
 
 /* Starts the responder itself. */
-static int dns_serve(struct host_dns *dns, struct errmsg *err)
+static int dns_serve(struct daemon_dns *dns, struct errmsg *err)
 {
-    const struct config *config = dns->host->config;
+    const struct config *config = dns->daemon->config;
     const char *list = config->dns_address != NULL ? config->dns_address : config->client_addr;
     char words[DNS_ADDRESSES_MAX * 64];
     char *rest = words;
@@ -210,35 +210,35 @@ static int dns_serve(struct host_dns *dns, struct errmsg *err)
         assert(options.address_count < DNS_ADDRESSES_MAX); /* config_load checked it */
         options.addresses[options.address_count++] = word;
     }
-    host_recursors_take(dns->recursors, &from);
+    daemon_recursors_take(dns->recursors, &from);
     random_bytes(&options.seed, sizeof(options.seed));
     return dns_server_start(&options, &dns->server, err);
 }
 
-int host_dns_start(struct host *host, const struct host_dns_source *source, struct host_dns **out,
-                   struct errmsg *err)
+int daemon_dns_start(struct daemon *daemon, const struct daemon_dns_source *source,
+                     struct daemon_dns **out, struct errmsg *err)
 {
-    if (host->config->dns_port < 0) {
+    if (daemon->config->dns_port < 0) {
         return 0;
     }
-    struct host_dns *dns = calloc(1, sizeof(*dns));
+    struct daemon_dns *dns = calloc(1, sizeof(*dns));
 
     assert(source->store != NULL);
     if (dns == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
-    dns->host = host;
+    dns->daemon = daemon;
     dns->source = *source;
-    dns->recursors = host_recursors_new(host->loop);
+    dns->recursors = daemon_recursors_new(daemon->loop);
     if (dns->recursors == NULL || dns_open_handles(dns, err) != 0) {
         const int rc = dns->recursors == NULL ? errmsg_set(err, -1, "out of memory") : -1;
 
-        host_recursors_free(dns->recursors);
+        daemon_recursors_free(dns->recursors);
         free(dns);
         return rc;
     }
     if (dns_serve(dns, err) != 0) {
-        host_dns_stop(dns);
+        daemon_dns_stop(dns);
         return -1;
     }
     (void)uv_timer_start(&dns->timer, dns_on_timer, 0, source->tick_ms);
@@ -246,35 +246,35 @@ int host_dns_start(struct host *host, const struct host_dns_source *source, stru
     return 0;
 }
 
-struct dns_server *host_dns_server(const struct host_dns *dns)
+struct dns_server *daemon_dns_server(const struct daemon_dns *dns)
 {
     return dns == NULL ? NULL : dns->server;
 }
 
-void host_dns_reload(struct host_dns *dns, const struct config *config)
+void daemon_dns_reload(struct daemon_dns *dns, const struct config *config)
 {
     struct dns_config to = config->dns;
 
     if (dns == NULL) {
         return;
     }
-    const struct dns_config *old = &dns->host->config->dns;
+    const struct dns_config *old = &dns->daemon->config->dns;
 
     to.domain = old->domain;
     to.alt_domain = old->alt_domain;
     to.datacenter = old->datacenter;
-    host_recursors_take(dns->recursors, &to);
+    daemon_recursors_take(dns->recursors, &to);
     if (dns_server_reload(dns->server, &to) != 0) {
         log_write(LOG_ERROR, "agent", "Reload of DNS failed, it goes on as before");
     }
 }
 
-void host_dns_stop(struct host_dns *dns)
+void daemon_dns_stop(struct daemon_dns *dns)
 {
     if (dns == NULL) {
         return;
     }
-    host_recursors_free(dns->recursors);
+    daemon_recursors_free(dns->recursors);
     dns_server_stop(dns->server);
     dns->server = NULL;
     uv_close((uv_handle_t *)&dns->timer, dns_on_closed);

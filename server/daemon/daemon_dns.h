@@ -9,11 +9,11 @@
 #include "kv/util/errmsg.h"
 
 struct config;
-struct host;
-struct host_dns;
+struct daemon;
+struct daemon_dns;
 
 /* The store, and who knows how old it is. Borrowed for the life of DNS. */
-struct host_dns_source {
+struct daemon_dns_source {
     struct store *store;
     bool absent;                     /* dns_server_set_absent, for the start */
     const struct dns_mirror *mirror; /* NULL: the store has the whole catalog */
@@ -22,22 +22,22 @@ struct host_dns_source {
     /* Every tick_ms: tells dns_server_set_fresh and dns_server_set_absent what they want to know.
      */
     void (*tick)(void *context, struct dns_server *dns);
-    /* Has the store brought up to date with the cluster. host_dns_confirmed follows, maybe from
+    /* Has the store brought up to date with the cluster. daemon_dns_confirmed follows, maybe from
      * inside the call. */
     void (*confirm)(void *context);
 };
 
 /* Starts DNS as configured. `*out` stays NULL if ports.dns is off. */
-int host_dns_start(struct host *host, const struct host_dns_source *source, struct host_dns **out,
-                   struct errmsg *err);
+int daemon_dns_start(struct daemon *daemon, const struct daemon_dns_source *source,
+                     struct daemon_dns **out, struct errmsg *err);
 /* The responder. NULL is accepted and returned. */
-struct dns_server *host_dns_server(const struct host_dns *dns);
-void host_dns_confirmed(struct host_dns *dns, bool good);
+struct dns_server *daemon_dns_server(const struct daemon_dns *dns);
+void daemon_dns_confirmed(struct daemon_dns *dns, bool good);
 /* Takes over a new configuration, but for what names end in and who may ask: that stays until a
  * restart. A failure is logged, and DNS goes on as before. Accepts NULL. */
-void host_dns_reload(struct host_dns *dns, const struct config *config);
+void daemon_dns_reload(struct daemon_dns *dns, const struct config *config);
 /* Stops its threads; what is closed needs one more run of the loop. The source is not called any
  * more. Accepts NULL. */
-void host_dns_stop(struct host_dns *dns);
+void daemon_dns_stop(struct daemon_dns *dns);
 
 #endif

@@ -6,45 +6,45 @@
 #include "server/base/monitor.h"
 #include "server/daemon/daemon_internal.h"
 
-static int http_on_reload(void *host, struct errmsg *err)
+static int http_on_reload(void *context, struct errmsg *err)
 {
-    return host_reload(host, err);
+    return daemon_reload(context, err);
 }
 
 static void http_on_leave(void *context)
 {
-    struct host *host = context;
+    struct daemon *daemon = context;
 
-    if (!host->leaving && !host->stopping) { /* A second signal would end us at once. */
-        host->leaving = true;
+    if (!daemon->leaving && !daemon->stopping) { /* A second signal would end us at once. */
+        daemon->leaving = true;
         (void)kill(getpid(), SIGTERM); /* Our own handler does the rest. */
     }
 }
 
-static void http_on_read_metrics(void *host)
+static void http_on_read_metrics(void *context)
 {
-    host_metrics_read(host);
+    daemon_metrics_read(context);
 }
 
-int host_start_events(struct host *host, struct errmsg *err)
+int daemon_start_events(struct daemon *daemon, struct errmsg *err)
 {
-    const struct config *config = host->config;
+    const struct config *config = daemon->config;
 
-    host->v1 = (struct v1){
-        .loop = host->loop,
+    daemon->v1 = (struct v1){
+        .loop = daemon->loop,
         .config = config,
-        .node_id = host->node_id_text,
+        .node_id = daemon->node_id_text,
         .spool_dir = config->data_dir != NULL ? config->data_dir : "/tmp",
-        .metrics = host->metrics,
-        .host = host,
+        .metrics = daemon->metrics,
+        .context = daemon,
         .reload = http_on_reload,
-        .set_token = host_set_token,
+        .set_token = daemon_set_token,
         .leave = http_on_leave,
         .read_metrics = http_on_read_metrics,
     };
-    host->events = v1_events_new(&host->v1);
-    host->v1.events = host->events;
-    return host->events != NULL ? 0 : errmsg_set(err, -1, "out of memory");
+    daemon->events = v1_events_new(&daemon->v1);
+    daemon->v1.events = daemon->events;
+    return daemon->events != NULL ? 0 : errmsg_set(err, -1, "out of memory");
 }
 
 static struct http_limits http_limits(const struct config *config)
@@ -58,62 +58,62 @@ static struct http_limits http_limits(const struct config *config)
     };
 }
 
-int host_start_http(struct host *host, struct http_options *options, struct errmsg *err)
+int daemon_start_http(struct daemon *daemon, struct http_options *options, struct errmsg *err)
 {
-    const struct config *config = host->config;
+    const struct config *config = daemon->config;
 
-    if (monitor_new(host->loop, &host->monitor) != 0) {
+    if (monitor_new(daemon->loop, &daemon->monitor) != 0) {
         return errmsg_set(err, -1, "out of memory");
     }
-    host->v1.store = options->store;
-    host->v1.replica = options->replica;
-    host->v1.agent = host->agent;
-    host->v1.monitor = host->monitor;
+    daemon->v1.store = options->store;
+    daemon->v1.replica = options->replica;
+    daemon->v1.agent = daemon->agent;
+    daemon->v1.monitor = daemon->monitor;
 
-    options->loop = host->loop;
+    options->loop = daemon->loop;
     options->addresses = config->http_address != NULL ? config->http_address : config->client_addr;
     options->port = config->http_port;
     options->routes =
-        v1_routes_with_ui(&host->v1, options->upstream != NULL ? v1_client_routes : v1_routes);
+        v1_routes_with_ui(&daemon->v1, options->upstream != NULL ? v1_client_routes : v1_routes);
     options->home = config->ui_path;
-    options->context = &host->v1;
+    options->context = &daemon->v1;
     options->response_headers = config->http_response_headers;
     options->blocked_prefixes = (const char *const *)config->http_blocked_prefixes;
     options->blocked_count = config->http_blocked_count;
     options->unprintable = config->http_unprintable;
     options->datacenter = config->datacenter;
-    options->spool_dir = host->v1.spool_dir;
+    options->spool_dir = daemon->v1.spool_dir;
     options->node_name = config->node_name;
     options->acl = &config->acl;
     options->writers = config->http_writers.count > 0 ? &config->http_writers : NULL;
-    options->tls = config->https_port > 0 ? &host->https : NULL;
+    options->tls = config->https_port > 0 ? &daemon->https : NULL;
     options->limits = http_limits(config);
-    options->metrics = host->metrics;
-    return http_server_new(options, &host->http, err);
+    options->metrics = daemon->metrics;
+    return http_server_new(options, &daemon->http, err);
 }
 
-void host_reload_http(struct host *host)
+void daemon_reload_http(struct daemon *daemon)
 {
-    const struct http_limits limits = http_limits(host->config);
+    const struct http_limits limits = http_limits(daemon->config);
 
-    if (host->http != NULL) {
-        http_server_limit(host->http, &limits);
+    if (daemon->http != NULL) {
+        http_server_limit(daemon->http, &limits);
     }
 }
 
-void host_stop_monitor(struct host *host)
+void daemon_stop_monitor(struct daemon *daemon)
 {
-    host->v1.monitor = NULL; /* Nobody can begin to follow. */
-    monitor_free(host->monitor);
-    host->monitor = NULL;
+    daemon->v1.monitor = NULL; /* Nobody can begin to follow. */
+    monitor_free(daemon->monitor);
+    daemon->monitor = NULL;
 }
 
-void host_stop_http(struct host *host)
+void daemon_stop_http(struct daemon *daemon)
 {
-    if (host->http != NULL) {
-        http_server_free(host->http); /* Ends its read transaction, before the store is closed. */
-        host->http = NULL;
+    if (daemon->http != NULL) {
+        http_server_free(daemon->http); /* Ends its read transaction, before the store is closed. */
+        daemon->http = NULL;
     }
-    events_free(host->events);
-    host->events = NULL;
+    events_free(daemon->events);
+    daemon->events = NULL;
 }

@@ -18,9 +18,9 @@ static bool statsd_is_fed(const struct config *config)
     return config->statsd_addresses[0][0] != '\0' || config->statsd_addresses[1][0] != '\0';
 }
 
-int host_metrics_start(struct host *host, struct errmsg *err)
+int daemon_metrics_start(struct daemon *daemon, struct errmsg *err)
 {
-    const struct config *config = host->config;
+    const struct config *config = daemon->config;
     char hostname[HOST_NAME_MAX + 1] = "";
     struct metrics_options options = {
         .prefix = config->metrics_prefix,
@@ -36,7 +36,7 @@ int host_metrics_start(struct host *host, struct errmsg *err)
         (void)gethostname(hostname, sizeof(hostname) - 1); /* else there is none */
         options.hostname = hostname[0] == '\0' ? NULL : hostname;
     }
-    if (metrics_new(&options, uv_hrtime() / 1000000, &host->metrics) != 0) {
+    if (metrics_new(&options, uv_hrtime() / 1000000, &daemon->metrics) != 0) {
         return errmsg_set(err, -1, "out of memory");
     }
     return 0;
@@ -56,28 +56,28 @@ static void metrics_read_runtime(struct metrics *metrics)
     metrics_gauge(metrics, METRIC_RUNTIME_CPU_SECONDS, usage.cpu_seconds);
 }
 
-static void metrics_read_members(const struct host *host)
+static void metrics_read_members(const struct daemon *daemon)
 {
     size_t alive = 0, failed = 0;
 
-    for (size_t i = 0; i < membership_count(host->membership); i++) {
-        const enum member_status status = membership_at(host->membership, i)->status;
+    for (size_t i = 0; i < membership_count(daemon->membership); i++) {
+        const enum member_status status = membership_at(daemon->membership, i)->status;
 
         alive += status == MEMBER_ALIVE ? 1 : 0;
         failed += status == MEMBER_FAILED ? 1 : 0;
     }
-    metrics_gauge(host->metrics, METRIC_MEMBERS_ALIVE, (double)alive);
-    metrics_gauge(host->metrics, METRIC_MEMBERS_FAILED, (double)failed);
+    metrics_gauge(daemon->metrics, METRIC_MEMBERS_ALIVE, (double)alive);
+    metrics_gauge(daemon->metrics, METRIC_MEMBERS_FAILED, (double)failed);
 }
 
-void host_metrics_read(struct host *host)
+void daemon_metrics_read(struct daemon *daemon)
 {
-    metrics_read_runtime(host->metrics);
-    metrics_read_members(host);
-    host_certificates_watch(host);
-    host->role->read_metrics(host->owner);
-    http_server_metrics(host->http);
-    metrics_gauge(host->metrics, METRIC_MONITOR_CLIENTS, (double)monitor_count(host->monitor));
+    metrics_read_runtime(daemon->metrics);
+    metrics_read_members(daemon);
+    daemon_certificates_watch(daemon);
+    daemon->role->read_metrics(daemon->context);
+    http_server_metrics(daemon->http);
+    metrics_gauge(daemon->metrics, METRIC_MONITOR_CLIENTS, (double)monitor_count(daemon->monitor));
 }
 
 /* --- statsd --- */
@@ -85,7 +85,7 @@ void host_metrics_read(struct host *host)
 /* The lines of one interval, while the receiver's name is resolved. */
 struct statsd_batch {
     uv_getaddrinfo_t resolve;
-    struct host *host;
+    struct daemon *daemon;
     struct buffer lines;
 };
 
@@ -118,13 +118,13 @@ static void statsd_on_resolved(uv_getaddrinfo_t *resolve, int status, struct add
         log_write(LOG_WARN, "agent", "cannot send metrics to statsd: error=\"%s\"",
                   uv_strerror(status < 0 ? status : UV_EMFILE));
     }
-    batch->host->statsd_batches--;
+    batch->daemon->statsd_batches--;
     uv_freeaddrinfo(found);
     buffer_deinit(&batch->lines);
     free(batch);
 }
 
-static void statsd_send(struct host *host, const char *address, const char *tags)
+static void statsd_send(struct daemon *daemon, const char *address, const char *tags)
 {
     const struct addrinfo hints = {.ai_socktype = SOCK_DGRAM};
     struct statsd_batch *batch = address[0] == '\0' ? NULL : calloc(1, sizeof(*batch));
@@ -135,22 +135,23 @@ static void statsd_send(struct host *host, const char *address, const char *tags
     if (batch == NULL) {
         return;
     }
-    batch->host = host;
+    batch->daemon = daemon;
     batch->resolve.data = batch;
-    host->statsd_batches++;
-    metrics_put_statsd(host->metrics, tags, &batch->lines);
+    daemon->statsd_batches++;
+    metrics_put_statsd(daemon->metrics, tags, &batch->lines);
     if (link_split_address(address, STATSD_PORT, name, sizeof(name), &port)) {
         (void)snprintf(service, sizeof(service), "%u", port);
-        rc = uv_getaddrinfo(host->loop, &batch->resolve, statsd_on_resolved, name, service, &hints);
+        rc = uv_getaddrinfo(daemon->loop, &batch->resolve, statsd_on_resolved, name, service,
+                            &hints);
     }
     if (rc != 0) {
         statsd_on_resolved(&batch->resolve, rc, NULL);
     }
 }
 
-static void statsd_feed(struct host *host)
+static void statsd_feed(struct daemon *daemon)
 {
-    const struct config *config = host->config;
+    const struct config *config = daemon->config;
     struct buffer tags = {0};
 
     for (size_t i = 0; i < json_array_size(config->statsd_tags); i++) {
@@ -158,26 +159,26 @@ static void statsd_feed(struct host *host)
                       json_string_value(json_array_get(config->statsd_tags, i)));
     }
     buffer_append_char(&tags, '\0');
-    if (!tags.failed && host->statsd_batches == 0) { /* Else a name server hangs. */
-        statsd_send(host, config->statsd_addresses[0], NULL);
-        statsd_send(host, config->statsd_addresses[1], tags.data);
+    if (!tags.failed && daemon->statsd_batches == 0) { /* Else a name server hangs. */
+        statsd_send(daemon, config->statsd_addresses[0], NULL);
+        statsd_send(daemon, config->statsd_addresses[1], tags.data);
     }
     buffer_deinit(&tags);
 }
 
-void host_metrics_tick(struct host *host, uint64_t now_ms)
+void daemon_metrics_tick(struct daemon *daemon, uint64_t now_ms)
 {
-    if (!metrics_is_due(host->metrics, now_ms)) {
+    if (!metrics_is_due(daemon->metrics, now_ms)) {
         return;
     }
     /* A client agent has only gauges to read, and does so when somebody wants them. */
-    if (host->config->server || statsd_is_fed(host->config) ||
-        !LIST_EMPTY(&host->v1.metrics_streams)) {
-        host_metrics_read(host);
+    if (daemon->config->server || statsd_is_fed(daemon->config) ||
+        !LIST_EMPTY(&daemon->v1.metrics_streams)) {
+        daemon_metrics_read(daemon);
     } else {
-        host_certificates_watch(host);
+        daemon_certificates_watch(daemon);
     }
-    metrics_turn(host->metrics, now_ms, (int64_t)time(NULL));
-    v1_metrics_turned(&host->v1);
-    statsd_feed(host);
+    metrics_turn(daemon->metrics, now_ms, (int64_t)time(NULL));
+    v1_metrics_turned(&daemon->v1);
+    statsd_feed(daemon);
 }

@@ -21,7 +21,7 @@ struct recursor {
     char address[ADDRESS_BYTES_MAX];      /* the last one found; empty: none */
 };
 
-struct host_recursors {
+struct daemon_recursors {
     uv_loop_t *loop;
     struct dns_server *dns;
     struct recursor list[DNS_RECURSORS_MAX]; /* as in the configuration */
@@ -31,9 +31,9 @@ struct host_recursors {
     size_t index;     /* whose name it is */
 };
 
-struct host_recursors *host_recursors_new(uv_loop_t *loop)
+struct daemon_recursors *daemon_recursors_new(uv_loop_t *loop)
 {
-    struct host_recursors *recursors = calloc(1, sizeof(*recursors));
+    struct daemon_recursors *recursors = calloc(1, sizeof(*recursors));
 
     if (recursors != NULL) {
         recursors->loop = loop;
@@ -52,7 +52,7 @@ static const struct recursor *recursor_find(const struct recursor *list, const s
     return NULL;
 }
 
-void host_recursors_take(struct host_recursors *recursors, struct dns_config *config)
+void daemon_recursors_take(struct daemon_recursors *recursors, struct dns_config *config)
 {
     struct recursor old[DNS_RECURSORS_MAX];
 
@@ -98,7 +98,7 @@ static bool recursor_set_address(struct recursor *recursor, const struct addrinf
 
 static void recursor_on_lookup(uv_getaddrinfo_t *lookup, int status, struct addrinfo *found)
 {
-    struct host_recursors *recursors = lookup->data;
+    struct daemon_recursors *recursors = lookup->data;
     struct recursor *recursor = &recursors->list[recursors->index];
     char before[ADDRESS_BYTES_MAX];
 
@@ -126,7 +126,7 @@ static void recursor_on_lookup(uv_getaddrinfo_t *lookup, int status, struct addr
     uv_freeaddrinfo(found);
 }
 
-void host_recursors_tick(struct host_recursors *recursors, struct dns_server *dns)
+void daemon_recursors_tick(struct daemon_recursors *recursors, struct dns_server *dns)
 {
     const struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_DGRAM};
 
@@ -148,7 +148,7 @@ void host_recursors_tick(struct host_recursors *recursors, struct dns_server *dn
     }
 }
 
-void host_recursors_free(struct host_recursors *recursors)
+void daemon_recursors_free(struct daemon_recursors *recursors)
 {
     if (recursors == NULL) {
         return;

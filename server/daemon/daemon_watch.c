@@ -14,8 +14,8 @@
 
 enum { WATCH_RESTART_MS = 5000, WATCH_LINE_BYTES = 1024 };
 
-struct host_watch {
-    struct host_watch *next;
+struct daemon_watch {
+    struct daemon_watch *next;
     char *input;   /* owned */
     size_t number; /* its place in the configuration */
     uv_process_t process;
@@ -26,7 +26,7 @@ struct host_watch {
     char line[WATCH_LINE_BYTES];
 };
 
-static void watch_release(struct host_watch *watch)
+static void watch_release(struct daemon_watch *watch)
 {
     if (watch->dismissed && watch->handles == 0) {
         free(watch->input);
@@ -36,7 +36,7 @@ static void watch_release(struct host_watch *watch)
 
 static void watch_on_closed(uv_handle_t *handle)
 {
-    struct host_watch *watch = handle->data;
+    struct daemon_watch *watch = handle->data;
 
     watch->handles--;
     watch_release(watch);
@@ -44,7 +44,7 @@ static void watch_on_closed(uv_handle_t *handle)
 
 static void watch_on_exit(uv_process_t *process, int64_t status, int signal_number)
 {
-    struct host_watch *watch = process->data;
+    struct daemon_watch *watch = process->data;
 
     if (!watch->dismissed) {
         log_write(LOG_ERROR, WATCH_LOG,
@@ -57,7 +57,7 @@ static void watch_on_exit(uv_process_t *process, int64_t status, int signal_numb
 
 static void watch_on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *out)
 {
-    struct host_watch *watch = handle->data;
+    struct daemon_watch *watch = handle->data;
 
     (void)suggested;
     *out = uv_buf_init(watch->line, sizeof(watch->line) - 1);
@@ -66,7 +66,7 @@ static void watch_on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *out)
 /* What handlers say may be the value of a key: as in Consul, only the level debug has it. */
 static void watch_on_output(uv_stream_t *stream, ssize_t count, const uv_buf_t *buffer)
 {
-    const struct host_watch *watch = stream->data;
+    const struct daemon_watch *watch = stream->data;
     char *rest = NULL;
 
     if (count <= 0) {
@@ -83,7 +83,7 @@ static void watch_on_output(uv_stream_t *stream, ssize_t count, const uv_buf_t *
 }
 
 /* The plan may have a token: it travels in a file without a name, not among the arguments. */
-static void watch_start(const struct host *host, struct host_watch *watch)
+static void watch_start(const struct daemon *daemon, struct daemon_watch *watch)
 {
     char name[] = "proconsul", command[] = "watch", option[] = "-plan";
     const int input = memfd_create("plan", MFD_CLOEXEC);
@@ -99,20 +99,20 @@ static void watch_start(const struct host *host, struct host_watch *watch)
                                           .stdio = stdio};
     struct rlimit files;
 
-    watch->start_ms = uv_now(host->loop) + WATCH_RESTART_MS;
+    watch->start_ms = uv_now(daemon->loop) + WATCH_RESTART_MS;
     if (input >= 0 && pwrite(input, watch->input, size, 0) == (ssize_t)size) {
-        (void)uv_pipe_init(host->loop, &watch->output, 0); /* Never fails. */
+        (void)uv_pipe_init(daemon->loop, &watch->output, 0); /* Never fails. */
         watch->handles = 2;
         watch->process.data = watch->output.data = watch;
-        const int rc = uv_spawn(host->loop, &watch->process, &options);
+        const int rc = uv_spawn(daemon->loop, &watch->process, &options);
 
         if (rc != 0) {
             watch_on_exit(&watch->process, rc, 0);
         } else {
             (void)uv_read_start((uv_stream_t *)&watch->output, watch_on_alloc, watch_on_output);
         }
-        if (rc == 0 && host->open_files_before > 0 && getrlimit(RLIMIT_NOFILE, &files) == 0) {
-            files.rlim_cur = host->open_files_before; /* as for script checks */
+        if (rc == 0 && daemon->open_files_before > 0 && getrlimit(RLIMIT_NOFILE, &files) == 0) {
+            files.rlim_cur = daemon->open_files_before; /* as for script checks */
             (void)prlimit(watch->process.pid, RLIMIT_NOFILE, &files, NULL);
         }
     }
@@ -121,21 +121,21 @@ static void watch_start(const struct host *host, struct host_watch *watch)
     }
 }
 
-void host_watches_tick(struct host *host)
+void daemon_watches_tick(struct daemon *daemon)
 {
-    for (struct host_watch *watch = host->watches; watch != NULL; watch = watch->next) {
-        if (watch->handles == 0 && uv_now(host->loop) >= watch->start_ms) {
-            watch_start(host, watch);
+    for (struct daemon_watch *watch = daemon->watches; watch != NULL; watch = watch->next) {
+        if (watch->handles == 0 && uv_now(daemon->loop) >= watch->start_ms) {
+            watch_start(daemon, watch);
         }
     }
 }
 
 /* The options with which a client reaches this agent. Returns owned. */
-static json_t *watch_options(const struct host *host, const struct config_tls *tls)
+static json_t *watch_options(const struct daemon *daemon, const struct config_tls *tls)
 {
-    const struct config *config = host->config;
+    const struct config *config = daemon->config;
     const bool plain = config->http_port >= 0;
-    const char *all = !plain                         ? host->https.addresses
+    const char *all = !plain                         ? daemon->https.addresses
                       : config->http_address != NULL ? config->http_address
                                                      : config->client_addr;
     const char *first = all + strspn(all, " \t");
@@ -151,12 +151,12 @@ static json_t *watch_options(const struct host *host, const struct config_tls *t
                      json_sprintf("-client-key=%s", tls->key_file != NULL ? tls->key_file : ""));
 }
 
-void host_watches_set(struct host *host, const struct config *config)
+void daemon_watches_set(struct daemon *daemon, const struct config *config)
 {
-    while (host->watches != NULL) {
-        struct host_watch *watch = host->watches;
+    while (daemon->watches != NULL) {
+        struct daemon_watch *watch = daemon->watches;
 
-        host->watches = watch->next;
+        daemon->watches = watch->next;
         watch->dismissed = true;
         if (watch->handles > 0 && uv_is_active((uv_handle_t *)&watch->process)) {
             (void)uv_process_kill(&watch->process, SIGKILL); /* Its handler gets SIGTERM. */
@@ -166,18 +166,18 @@ void host_watches_set(struct host *host, const struct config *config)
     for (size_t i = 0; config != NULL && i < json_array_size(config->watches); i++) {
         json_t *input =
             json_pack("{s:O, s:o, s:i}", "plan", json_array_get(config->watches, i), "options",
-                      watch_options(host, &config->tls_https), "parent", (int)getpid());
-        struct host_watch *watch = calloc(1, sizeof(*watch));
+                      watch_options(daemon, &config->tls_https), "parent", (int)getpid());
+        struct daemon_watch *watch = calloc(1, sizeof(*watch));
 
         if (watch == NULL || (watch->input = json_dumps(input, 0)) == NULL) {
             log_write(LOG_ERROR, WATCH_LOG, "no memory for a watch; reload: watch=%zu", i);
             free(watch);
         } else {
             watch->number = i;
-            watch->next = host->watches;
-            host->watches = watch;
+            watch->next = daemon->watches;
+            daemon->watches = watch;
         }
         json_decref(input);
     }
-    host_watches_tick(host);
+    daemon_watches_tick(daemon);
 }

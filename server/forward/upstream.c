@@ -63,7 +63,7 @@ struct upstream_exchange {
     TAILQ_ENTRY(upstream_exchange) entry; /* in upstream->waiting */
     struct upstream *upstream;
     const struct upstream_handlers *handlers;
-    void *host;
+    void *context;
     enum exchange_state state;
     bool repeatable, waits, open_ended;
     bool paused, crowded; /* by our owner; and by the server, which on_room ends */
@@ -189,7 +189,7 @@ static void exchange_start(struct upstream_exchange *exchange);
 
 static void line_on_up(struct trunk *trunk)
 {
-    struct line *line = trunk_host(trunk);
+    struct line *line = trunk_context(trunk);
     struct upstream *upstream = line->upstream;
     struct upstream_peer *server = upstream_find(upstream, &line->server);
     struct upstream_exchange *exchange;
@@ -215,7 +215,7 @@ static void line_on_up(struct trunk *trunk)
 
 static void line_on_go_away(struct trunk *trunk, uint32_t reason)
 {
-    struct line *line = trunk_host(trunk);
+    struct line *line = trunk_context(trunk);
     struct upstream *upstream = line->upstream;
     struct upstream_peer *server = upstream_find(upstream, &line->server);
     const uint64_t now_ms = uv_now(upstream->options.loop);
@@ -242,7 +242,7 @@ static void line_on_go_away(struct trunk *trunk, uint32_t reason)
 
 static void line_on_down(struct trunk *trunk, const char *reason)
 {
-    struct line *line = trunk_host(trunk);
+    struct line *line = trunk_context(trunk);
     struct upstream *upstream = line->upstream;
     struct upstream_peer *server = upstream_find(upstream, &line->server);
 
@@ -313,7 +313,7 @@ static void exchange_end(struct upstream_exchange *exchange, const char *problem
 {
     assert(!exchange->closed);
     exchange->closed = true;
-    exchange->handlers->on_end(exchange->host, problem);
+    exchange->handlers->on_end(exchange->context, problem);
     stream_close(&exchange->stream);
     exchange_free(exchange);
 }
@@ -417,7 +417,7 @@ static void exchange_judge(struct upstream_exchange *exchange, struct slice answ
 
 static void exchange_on_read(struct stream *stream, ssize_t count)
 {
-    struct upstream_exchange *exchange = stream->host;
+    struct upstream_exchange *exchange = stream->context;
 
     if (count > 0) {
         if (exchange->state == EXCHANGE_SENT) {
@@ -427,7 +427,7 @@ static void exchange_on_read(struct stream *stream, ssize_t count)
                 buffer_deinit(&exchange->request);
             }
         }
-        exchange->handlers->on_answer(exchange->host, slice_from(upstream_input, (size_t)count));
+        exchange->handlers->on_answer(exchange->context, slice_from(upstream_input, (size_t)count));
     } else if (count == UV_EOF && exchange->state == EXCHANGE_ANSWERED) {
         exchange_end(exchange, NULL);
     } else if (count < 0) {
@@ -437,7 +437,7 @@ static void exchange_on_read(struct stream *stream, ssize_t count)
 
 static void exchange_on_close(struct stream *stream)
 {
-    struct upstream_exchange *exchange = stream->host;
+    struct upstream_exchange *exchange = stream->context;
 
     if (exchange->closed) {
         exchange_free(exchange);
@@ -478,7 +478,7 @@ static void exchange_write_more(struct upstream_exchange *exchange)
 
 static void exchange_on_written(struct stream_write *write, int status)
 {
-    struct upstream_exchange *exchange = write->host;
+    struct upstream_exchange *exchange = write->context;
 
     exchange->writing = false;
     if (exchange->closed || status != 0) {
@@ -491,7 +491,7 @@ static void exchange_on_written(struct stream_write *write, int status)
     }
     if (exchange->crowded) {
         exchange->crowded = false;
-        exchange->handlers->on_room(exchange->host);
+        exchange->handlers->on_room(exchange->context);
     }
 }
 
@@ -517,7 +517,7 @@ static void exchange_start(struct upstream_exchange *exchange)
 
 struct upstream_exchange *upstream_open(struct upstream *upstream,
                                         const struct upstream_terms *terms, struct buffer *request,
-                                        const struct upstream_handlers *handlers, void *host)
+                                        const struct upstream_handlers *handlers, void *context)
 {
     struct upstream_exchange *exchange =
         trunk_channel_owner(offsetof(struct upstream_exchange, stream));
@@ -538,7 +538,7 @@ struct upstream_exchange *upstream_open(struct upstream *upstream,
     buffer_deinit(request);
     exchange->upstream = upstream;
     exchange->handlers = handlers;
-    exchange->host = host;
+    exchange->context = context;
     exchange->repeatable = terms->repeatable;
     exchange->waits = terms->waits;
     exchange->open_ended = terms->open_ended;
@@ -546,7 +546,7 @@ struct upstream_exchange *upstream_open(struct upstream *upstream,
     exchange->begin_ms = uv_now(upstream->options.loop);
     exchange->request = bytes;
     exchange->request_at = 1 + terms->client_bytes;
-    exchange->write = (struct stream_write){.on_written = exchange_on_written, .host = exchange};
+    exchange->write = (struct stream_write){.on_written = exchange_on_written, .context = exchange};
     exchange_start(exchange);
     return exchange;
 }
@@ -736,9 +736,9 @@ static uint64_t call_index(struct slice head)
     return index;
 }
 
-static void call_on_answer(void *host, struct slice bytes)
+static void call_on_answer(void *context, struct slice bytes)
 {
-    struct upstream_call *call = host;
+    struct upstream_call *call = context;
 
     buffer_append_slice(&call->answer, bytes);
     if (call->answer.failed || call->answer.size > call->answer_bytes_max) {
@@ -746,9 +746,9 @@ static void call_on_answer(void *host, struct slice bytes)
     }
 }
 
-static void call_on_end(void *host, const char *problem)
+static void call_on_end(void *context, const char *problem)
 {
-    struct upstream_call *call = host;
+    struct upstream_call *call = context;
     struct answer parsed = {0};
     const char *server = upstream_exchange_server(call->exchange);
 

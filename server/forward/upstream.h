@@ -66,12 +66,12 @@ struct upstream_exchange;
 
 struct upstream_handlers {
     /* The next bytes of the answer. */
-    void (*on_answer)(void *host, struct slice bytes);
+    void (*on_answer)(void *context, struct slice bytes);
     /* It is over, and the exchange must not be used any more. `problem`: NULL if the answer is
      * complete; else why it breaks off, or why there is none. */
-    void (*on_end)(void *host, const char *problem);
+    void (*on_end)(void *context, const char *problem);
     /* Of an open-ended request: its body may go on. NULL: there is none. */
-    void (*on_room)(void *host);
+    void (*on_room)(void *context);
 };
 
 struct upstream_terms {
@@ -86,7 +86,7 @@ struct upstream_terms {
  * answer. NULL: no memory. */
 struct upstream_exchange *upstream_open(struct upstream *upstream,
                                         const struct upstream_terms *terms, struct buffer *request,
-                                        const struct upstream_handlers *handlers, void *host);
+                                        const struct upstream_handlers *handlers, void *context);
 /* Sends more of an open-ended request. False: wait for on_room before the next. */
 bool upstream_send(struct upstream_exchange *exchange, struct slice bytes);
 /* A blocking query is to end soon, with what there is. */

@@ -35,11 +35,11 @@ struct membership {
     struct serf_dir *dir; /* NULL: nothing is kept */
     bool keeps_keys;
     struct metrics *metrics;
-    void (*on_change)(void *host, const struct member *member);
-    void (*on_event)(void *host, const struct gossip_event *event);
-    void (*on_alone)(void *host);
-    void (*on_back)(void *host);
-    void *host;
+    void (*on_change)(void *context, const struct member *member);
+    void (*on_event)(void *context, const struct gossip_event *event);
+    void (*on_alone)(void *context);
+    void (*on_back)(void *context);
+    void *context;
     struct link_identity identity;
     bool acls;
     bool synced;
@@ -229,9 +229,9 @@ static void entry_update(struct membership *membership, struct entry *entry,
     wake(membership);
 }
 
-static void on_gossip(void *host, const struct gossip_event *event)
+static void on_gossip(void *context, const struct gossip_event *event)
 {
-    struct membership *membership = host;
+    struct membership *membership = context;
 
     if (event->type == GOSSIP_EVENT_GONE) {
         membership->left = true;
@@ -259,7 +259,7 @@ static void on_gossip(void *host, const struct gossip_event *event)
         wake(membership);
     }
     if (membership->on_event != NULL) {
-        membership->on_event(membership->host, event);
+        membership->on_event(membership->context, event);
     }
 }
 
@@ -275,9 +275,9 @@ static bool is_allowed(const struct membership *membership, const struct gossip_
     return allowed;
 }
 
-static const char *on_stranger(void *host, const struct gossip_member *stranger)
+static const char *on_stranger(void *context, const struct gossip_member *stranger)
 {
-    struct membership *membership = host;
+    struct membership *membership = context;
     struct link_identity peer = {.has_cluster_id = true};
 
     if (!is_allowed(membership, &stranger->address)) {
@@ -338,7 +338,7 @@ static void on_timer(uv_timer_t *timer)
         if (membership->remember_ms == 0) {
             membership->remember_ms = membership->remembered_ms + REMEMBER_MS;
         }
-        membership->on_change(membership->host, &entry->member);
+        membership->on_change(membership->context, &entry->member);
         if (entry->gone) {
             roster_free(entry);
         }
@@ -387,13 +387,13 @@ void membership_synced(struct membership *membership)
 }
 
 /* Before it denies that it is dead. */
-static void on_back(void *host)
+static void on_back(void *context)
 {
-    struct membership *membership = host;
+    struct membership *membership = context;
 
     self_set_synced(membership, false);
     if (membership->on_back != NULL) {
-        membership->on_back(membership->host);
+        membership->on_back(membership->context);
     }
 }
 
@@ -427,13 +427,13 @@ void membership_bootstrapped(struct membership *membership)
 
 /* --- life --- */
 
-static void on_alone(void *host)
+static void on_alone(void *context)
 {
-    const struct membership *membership = host;
+    const struct membership *membership = context;
 
     log_write(LOG_ERROR, LOG_MODULE, "max join retry exhausted");
     if (membership->on_alone != NULL) {
-        membership->on_alone(membership->host);
+        membership->on_alone(membership->context);
     }
 }
 
@@ -517,7 +517,7 @@ static int start_pool(struct membership *membership, const struct membership_opt
         .refuse = on_stranger,
         .on_alone = on_alone,
         .on_back = on_back,
-        .host = membership,
+        .context = membership,
     };
 
     for (size_t i = 0; i < known_count && list != NULL; i++) {
@@ -574,7 +574,7 @@ int membership_new(const struct membership_options *options, struct membership *
     membership->on_event = options->on_event;
     membership->on_alone = options->on_alone;
     membership->on_back = options->on_back;
-    membership->host = options->host;
+    membership->context = options->context;
     membership->identity = options->self;
     membership->acls = options->acls;
     roster_init(&membership->roster);

@@ -75,15 +75,15 @@ struct membership_options {
     const char *const *allowed;  /* networks ("10.0.0.0/8") that members may be in; none: any */
     size_t allowed_count;
     /* On the loop: a member joined, was forgotten, or changed its status, name, address or tags. */
-    void (*on_change)(void *host, const struct member *member);
+    void (*on_change)(void *context, const struct member *member);
     /* User events, and answers to queries. It must not call membership or pool. May be NULL. */
-    void (*on_event)(void *host, const struct gossip_event *event);
+    void (*on_event)(void *context, const struct gossip_event *event);
     /* This member was cut off from all others for some seconds, or stood still, and is not any
      * more: it may have counted as failed. May be NULL. */
-    void (*on_back)(void *host);
+    void (*on_back)(void *context);
     /* Nobody could be joined, join_attempts_max times. May be NULL without those. */
-    void (*on_alone)(void *host);
-    void *host;
+    void (*on_alone)(void *context);
+    void *context;
     struct metrics *metrics; /* NULL: nothing is counted */
 };
 

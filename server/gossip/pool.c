@@ -52,11 +52,11 @@ struct addresses {
 struct pool {
     uv_loop_t *loop;
     struct gossip *gossip;
-    void (*on_event)(void *host, const struct gossip_event *event);
-    void (*on_alone)(void *host);
-    void (*on_back)(void *host);
-    const char *(*refuse)(void *host, const struct gossip_member *stranger);
-    void *host;
+    void (*on_event)(void *context, const struct gossip_event *event);
+    void (*on_alone)(void *context);
+    void (*on_back)(void *context);
+    const char *(*refuse)(void *context, const struct gossip_member *stranger);
+    void *context;
     uv_udp_t udp;
     uv_timer_t timer;
     struct stream_listener listener;
@@ -188,7 +188,7 @@ static void join_finish(struct join *join);
 
 static void exchange_on_close(struct stream *stream)
 {
-    struct exchange *exchange = stream->host;
+    struct exchange *exchange = stream->context;
     struct pool *pool = exchange->pool;
 
     buffer_deinit(&exchange->sent);
@@ -219,7 +219,7 @@ static void exchange_end(struct exchange *exchange, const char *failure)
 
 static void exchange_on_written(struct stream_write *write, int status)
 {
-    struct exchange *exchange = write->host;
+    struct exchange *exchange = write->context;
 
     if (exchange->stream.open && (status < 0 || !exchange->asks)) {
         exchange_end(exchange, status < 0 ? uv_strerror(status) : NULL);
@@ -230,7 +230,7 @@ static void exchange_send(struct exchange *exchange)
 {
     const uv_buf_t part = uv_buf_init(exchange->sent.data, (unsigned)exchange->sent.size);
 
-    exchange->write = (struct stream_write){.on_written = exchange_on_written, .host = exchange};
+    exchange->write = (struct stream_write){.on_written = exchange_on_written, .context = exchange};
     const int rc = stream_write(&exchange->stream, &exchange->write, &part, 1);
     if (rc < 0) {
         exchange_end(exchange, uv_strerror(rc));
@@ -239,7 +239,7 @@ static void exchange_send(struct exchange *exchange)
 
 static void exchange_on_connect(struct stream *stream, int status)
 {
-    struct exchange *exchange = stream->host;
+    struct exchange *exchange = stream->context;
 
     if (status == 0) {
         status = stream_read_start(stream);
@@ -253,7 +253,7 @@ static void exchange_on_connect(struct stream *stream, int status)
 
 static uv_buf_t exchange_on_alloc(struct stream *stream)
 {
-    struct exchange *exchange = stream->host;
+    struct exchange *exchange = stream->context;
 
     return uv_buf_init(buffer_reserve(&exchange->received, READ_BYTES),
                        exchange->received.failed ? 0 : READ_BYTES);
@@ -267,7 +267,7 @@ static void pool_note_heard(struct pool *pool)
 
     pool->heard_us = now_us;
     if (back && pool->on_back != NULL) {
-        pool->on_back(pool->host);
+        pool->on_back(pool->context);
     }
 }
 
@@ -298,7 +298,7 @@ static void exchange_turn(struct exchange *exchange)
 
 static void exchange_on_read(struct stream *stream, ssize_t count)
 {
-    struct exchange *exchange = stream->host;
+    struct exchange *exchange = stream->context;
     struct pool *pool = exchange->pool;
 
     if (count < 0) {
@@ -365,7 +365,7 @@ static bool exchange_ask(struct pool *pool, const struct gossip_address *to, str
 
 static void pool_on_connection(struct stream_listener *listener, int status)
 {
-    struct pool *pool = listener->host;
+    struct pool *pool = listener->context;
     struct sockaddr_storage peer;
 
     if (status < 0) {
@@ -519,7 +519,7 @@ static void pool_join_all(struct pool *pool, uint64_t now_us)
         pool->alone_us = GOSSIP_NEVER;
     } else if (now_us >= pool->alone_us) {
         pool->alone_us = GOSSIP_NEVER;
-        pool->on_alone(pool->host);
+        pool->on_alone(pool->context);
     }
     if (now_us < pool->join_us) {
         return;
@@ -602,9 +602,9 @@ void pool_wake(struct pool *pool)
 
 /* --- what the core asks for --- */
 
-static void pool_on_send(void *host, const struct gossip_address *to, struct slice packet)
+static void pool_on_send(void *context, const struct gossip_address *to, struct slice packet)
 {
-    struct pool *pool = host;
+    struct pool *pool = context;
     struct sockaddr_storage address;
     const uv_buf_t part = uv_buf_init((char *)(uintptr_t)packet.data, (unsigned)packet.size);
 
@@ -612,14 +612,14 @@ static void pool_on_send(void *host, const struct gossip_address *to, struct sli
     (void)uv_udp_try_send(&pool->udp, &part, 1, (struct sockaddr *)&address); /* or it is lost */
 }
 
-static void pool_on_call(void *host, const struct gossip_address *to, struct slice request)
+static void pool_on_call(void *context, const struct gossip_address *to, struct slice request)
 {
-    (void)exchange_ask(host, to, request, NULL);
+    (void)exchange_ask(context, to, request, NULL);
 }
 
-static void pool_on_tell(void *host, const struct gossip_event *event)
+static void pool_on_tell(void *context, const struct gossip_event *event)
 {
-    struct pool *pool = host;
+    struct pool *pool = context;
     char address[96];
 
     if (event->type == GOSSIP_EVENT_REFUSED) {
@@ -627,14 +627,14 @@ static void pool_on_tell(void *host, const struct gossip_event *event)
         log_write(LOG_ERROR, LOG_MODULE, "refused a member: name=%.*s address=%s reason=\"%s\"",
                   (int)event->name.size, event->name.data, address, event->reason);
     }
-    pool->on_event(pool->host, event);
+    pool->on_event(pool->context, event);
 }
 
-static const char *pool_on_stranger(void *host, const struct gossip_member *stranger)
+static const char *pool_on_stranger(void *context, const struct gossip_member *stranger)
 {
-    struct pool *pool = host;
+    struct pool *pool = context;
 
-    return pool->refuse(pool->host, stranger);
+    return pool->refuse(pool->context, stranger);
 }
 
 /* --- life --- */
@@ -646,7 +646,7 @@ static void pool_on_closed(uv_handle_t *handle)
 
 static void pool_on_listener_closed(struct stream_listener *listener)
 {
-    pool_release(listener->host);
+    pool_release(listener->context);
 }
 
 static int pool_listen(struct pool *pool, const char *bind_addr, uint16_t port, struct errmsg *err)
@@ -662,12 +662,12 @@ static int pool_listen(struct pool *pool, const char *bind_addr, uint16_t port, 
     }
     pool->handles++;
     pool->listener = (struct stream_listener){
-        .on_connection = pool_on_connection, .on_close = pool_on_listener_closed, .host = pool};
+        .on_connection = pool_on_connection, .on_close = pool_on_listener_closed, .context = pool};
     if (rc == 0) {
         rc = stream_listen(&pool->listener, pool->loop, (struct sockaddr *)&address, BACKLOG);
     } else {
         pool->handles--;
-        pool->listener.host = NULL; /* never opened */
+        pool->listener.context = NULL; /* never opened */
     }
     return rc == 0 ? 0
                    : errmsg_set(err, rc, "listen for gossip on %s:%u: %s", bind_addr, port,
@@ -688,8 +688,8 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
     pool->on_back = options->on_back;
     pool->heard_us = pool_now_us();
     pool->refuse = options->refuse;
-    pool->host = options->host;
-    core.host = (struct gossip_host){
+    pool->context = options->context;
+    core.callbacks = (struct gossip_callbacks){
         .context = pool,
         .send = pool_on_send,
         .call = pool_on_call,
@@ -734,7 +734,7 @@ void pool_free(struct pool *pool)
     while (!LIST_EMPTY(&pool->exchanges)) {
         exchange_end(LIST_FIRST(&pool->exchanges), "this member stops");
     }
-    if (pool->listener.host != NULL) {
+    if (pool->listener.context != NULL) {
         stream_listener_close(&pool->listener);
     }
     uv_close((uv_handle_t *)&pool->udp, pool_on_closed);

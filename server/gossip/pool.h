@@ -33,16 +33,16 @@ struct pool_options {
     size_t join_count;
     const char *const *known; /* "ip:port" of former members: asked while nobody is there */
     size_t known_count;
-    uint32_t join_interval_ms;    /* retry_interval; 0: POOL_JOIN_MS */
-    uint32_t join_attempts_max;   /* retry_max: so many intervals without anybody; 0: for ever */
-    void (*on_alone)(void *host); /* these have passed; NULL without join_attempts_max */
-    void (*on_event)(void *host, const struct gossip_event *event);
+    uint32_t join_interval_ms;       /* retry_interval; 0: POOL_JOIN_MS */
+    uint32_t join_attempts_max;      /* retry_max: so many intervals without anybody; 0: for ever */
+    void (*on_alone)(void *context); /* these have passed; NULL without join_attempts_max */
+    void (*on_event)(void *context, const struct gossip_event *event);
     /* Somebody is heard after POOL_SILENCE_MS without a word: this member was cut off, or stood
      * still. It comes before the core hears it, and may change the core. May be NULL. */
-    void (*on_back)(void *host);
-    /* As in struct gossip_host. */
-    const char *(*refuse)(void *host, const struct gossip_member *stranger);
-    void *host;
+    void (*on_back)(void *context);
+    /* As in struct gossip_callbacks. */
+    const char *(*refuse)(void *context, const struct gossip_member *stranger);
+    void *context;
 };
 
 int pool_new(const struct pool_options *options, struct pool **out, struct errmsg *err);

@@ -145,7 +145,7 @@ static void agent_adopt(struct http_agent *agent, struct http_conn *conn)
 
 static int agent_on_hello(struct trunk *trunk, struct slice bytes)
 {
-    struct http_agent *agent = trunk_host(trunk);
+    struct http_agent *agent = trunk_context(trunk);
     struct hello_agent hello;
     const int size = hello_agent_get(bytes, &hello);
 
@@ -169,7 +169,7 @@ static int agent_on_hello(struct trunk *trunk, struct slice bytes)
 
 static void agent_on_channel(struct trunk *trunk)
 {
-    struct http_agent *agent = trunk_host(trunk);
+    struct http_agent *agent = trunk_context(trunk);
     struct http_conn *conn = http_conn_new_channel(agent->http);
 
     if (conn == NULL) {
@@ -187,7 +187,7 @@ static void agent_on_go_away(struct trunk *trunk, uint32_t reason)
 
 static void agent_on_down(struct trunk *trunk, const char *reason)
 {
-    struct http_agent *agent = trunk_host(trunk);
+    struct http_agent *agent = trunk_context(trunk);
 
     if (agent->node[0] != '\0') {
         log_write(LOG_DEBUG, LOG_MODULE, "client agent has gone: node=%s reason=\"%s\"",
@@ -245,9 +245,9 @@ void http_server_take(struct http_server *http, struct stream *stream,
     }
 }
 
-static void agents_take(void *host, struct stream *stream)
+static void agents_take(void *context, struct stream *stream)
 {
-    http_server_take(host, stream, NULL, NULL);
+    http_server_take(context, stream, NULL, NULL);
 }
 
 /* Consul's agents would only connect again: their dialect has words for it. */

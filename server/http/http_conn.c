@@ -78,7 +78,7 @@ void http_conn_maybe_free(struct http_conn *conn)
 
 static void conn_on_closed(struct stream *stream)
 {
-    struct http_conn *conn = stream->host;
+    struct http_conn *conn = stream->context;
 
     assert(conn->magic == HTTP_CONN_MAGIC);
     conn->stream_closed = true;
@@ -375,7 +375,7 @@ static void pending_free(struct pending_write *pending)
 
 static void conn_on_written(struct stream_write *write, int status)
 {
-    struct pending_write *pending = write->host;
+    struct pending_write *pending = write->context;
     struct http_conn *conn = pending->conn;
 
     pending_free(pending);
@@ -400,7 +400,7 @@ static int conn_send_rest(struct http_conn *conn, struct slice head, struct http
     if (pending == NULL) {
         return UV_ENOMEM;
     }
-    pending->write = (struct stream_write){.on_written = conn_on_written, .host = pending};
+    pending->write = (struct stream_write){.on_written = conn_on_written, .context = pending};
     pending->conn = conn;
     if (sent < head.size) {
         buffer_append(&pending->head, head.data + sent, head.size - sent);
@@ -480,7 +480,7 @@ static struct buffer *conn_input(struct http_conn *conn)
 
 static uv_buf_t conn_on_alloc(struct stream *stream)
 {
-    struct http_conn *conn = stream->host;
+    struct http_conn *conn = stream->context;
     struct buffer *input = conn_input(conn);
 
     assert(conn->magic == HTTP_CONN_MAGIC);
@@ -547,7 +547,7 @@ static void conn_on_eof(struct http_conn *conn)
 
 static void conn_on_read(struct stream *stream, ssize_t count)
 {
-    struct http_conn *conn = stream->host;
+    struct http_conn *conn = stream->context;
     struct buffer *input = conn_input(conn);
 
     assert(conn->magic == HTTP_CONN_MAGIC);
@@ -579,11 +579,11 @@ static void conn_on_read(struct stream *stream, ssize_t count)
 static void conn_on_secure(struct stream *stream, int status)
 {
     if (status == 0 && stream_read_start(stream) == 0) {
-        http_conn_set_deadline(stream->host, HTTP_IDLE_TIMEOUT_MS);
+        http_conn_set_deadline(stream->context, HTTP_IDLE_TIMEOUT_MS);
     } else {
         log_write(LOG_DEBUG, "agent.http", "TLS handshake failed: error=\"%s\"",
                   stream_strerror(stream, status == 0 ? UV_EOF : status));
-        http_conn_close(stream->host);
+        http_conn_close(stream->context);
     }
 }
 

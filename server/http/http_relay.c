@@ -117,9 +117,9 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
     return SLICE_EMPTY;
 }
 
-static void relay_on_answer(void *host, struct slice bytes)
+static void relay_on_answer(void *context, struct slice bytes)
 {
-    struct http_relay *relay = host;
+    struct http_relay *relay = context;
     struct http_conn *conn = relay->conn;
 
     if (!relay->headed) {
@@ -144,9 +144,9 @@ static void relay_on_answer(void *host, struct slice bytes)
     http_conn_leave(conn);
 }
 
-static void relay_on_end(void *host, const char *problem)
+static void relay_on_end(void *context, const char *problem)
 {
-    struct http_relay *relay = host;
+    struct http_relay *relay = context;
     struct http_conn *conn = relay->conn;
 
     relay->exchange = NULL;
@@ -168,9 +168,9 @@ static void relay_on_end(void *host, const char *problem)
 
 /* --- the request --- */
 
-static void relay_on_room(void *host)
+static void relay_on_room(void *context)
 {
-    const struct http_relay *relay = host;
+    const struct http_relay *relay = context;
 
     if (relay->conn->state == HTTP_CONN_BODY) {
         http_conn_set_deadline(relay->conn, HTTP_BODY_TIMEOUT_MS);

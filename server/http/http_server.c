@@ -362,7 +362,7 @@ static void conn_secure(struct http_conn *conn)
 
 static void server_on_connection(struct stream_listener *listener, int status)
 {
-    struct http_server *http = listener->host;
+    struct http_server *http = listener->context;
 
     if (status < 0) {
         /* Usually there are no descriptors left. libuv has closed the waiting connections, and goes
@@ -403,7 +403,7 @@ static void server_on_connection(struct stream_listener *listener, int status)
 
 static void server_on_listener_closed(struct stream_listener *listener)
 {
-    struct http_server *http = listener->host;
+    struct http_server *http = listener->context;
 
     http->handles--;
     http_server_maybe_free(http);
@@ -424,7 +424,7 @@ static int server_listen(struct http_server *http, const char *scheme, const cha
     }
     http->listener_count++;
     http->handles++;
-    listener->host = http;
+    listener->context = http;
     listener->on_connection = server_on_connection;
     listener->on_close = server_on_listener_closed;
     const int fd = activation_take(scheme, SOCK_STREAM, (const struct sockaddr *)&storage);

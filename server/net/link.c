@@ -111,7 +111,7 @@ static void link_on_handle_closed(uv_handle_t *handle)
 
 static void link_on_closed(struct stream *stream)
 {
-    link_unref(link_from(stream->host));
+    link_unref(link_from(stream->context));
 }
 
 static struct link *link_new(uv_loop_t *loop, const struct link_identity *self,
@@ -225,7 +225,7 @@ static void link_trim_buffer(struct buffer *buffer)
 
 static void link_on_written(struct stream_write *write, int status)
 {
-    struct link *link = link_from(write->host);
+    struct link *link = link_from(write->context);
 
     link->writing = false;
     link_trim_buffer(&link->sending);
@@ -260,7 +260,7 @@ void link_flush(struct link *link)
     link->sending = link->out;
     link->out = spare;
     part = uv_buf_init(link->sending.data + written, (unsigned)(link->sending.size - written));
-    link->write = (struct stream_write){.on_written = link_on_written, .host = link};
+    link->write = (struct stream_write){.on_written = link_on_written, .context = link};
     rc = stream_write(&link->stream, &link->write, &part, 1);
     if (rc < 0) {
         link_fail(link, uv_strerror(rc));
@@ -292,7 +292,7 @@ static void link_send_hello(struct link *link)
 static void link_refused(struct link *link, const char *reason)
 {
     if (link->handlers->on_refused != NULL) {
-        link->handlers->on_refused(link->handlers->host, link, reason);
+        link->handlers->on_refused(link->handlers->context, link, reason);
     }
     link_reject(link, reason);
 }
@@ -340,7 +340,7 @@ static void link_on_hello(struct link *link, struct slice payload)
     (void)uv_timer_stop(&link->timer);
     link->state = LINK_UP;
     link->reconnect_ms = LINK_RECONNECT_MS_MIN;
-    link->handlers->on_up(link->handlers->host, link, &link->peer);
+    link->handlers->on_up(link->handlers->context, link, &link->peer);
 }
 
 /* --- frames in --- */
@@ -370,7 +370,7 @@ static void link_on_frame(struct link *link, uint8_t type, struct slice payload)
         link_on_refusal(link, payload);
     } else if (link->state == LINK_UP) {
         if (type >= LINK_TYPE_FIRST) {
-            link->handlers->on_frame(link->handlers->host, link, type, payload);
+            link->handlers->on_frame(link->handlers->context, link, type, payload);
         } else if (type == LINK_TYPE_HELLO) {
             link_on_hello_again(link, payload);
         }
@@ -425,7 +425,7 @@ static void link_parse(struct link *link)
 
 static uv_buf_t link_on_alloc(struct stream *stream)
 {
-    struct link *link = link_from(stream->host);
+    struct link *link = link_from(stream->context);
     char *room = buffer_reserve(&link->in, LINK_READ_BYTES);
 
     return uv_buf_init(room, room == NULL ? 0 : LINK_READ_BYTES);
@@ -433,7 +433,7 @@ static uv_buf_t link_on_alloc(struct stream *stream)
 
 static void link_on_read(struct stream *stream, ssize_t count)
 {
-    struct link *link = link_from(stream->host);
+    struct link *link = link_from(stream->context);
 
     if (count < 0) {
         link_fail(link, count == UV_EOF ? "closed by the other side"
@@ -473,9 +473,9 @@ static void link_fail(struct link *link, const char *reason)
     stream_close(&link->stream);
     buffer_clear(&link->out);
     if (was_up) {
-        link->handlers->on_down(link->handlers->host, link, reason);
+        link->handlers->on_down(link->handlers->context, link, reason);
     } else if (link->listener == NULL && link->handlers->on_failed != NULL) {
-        link->handlers->on_failed(link->handlers->host, link, reason);
+        link->handlers->on_failed(link->handlers->context, link, reason);
     }
     link->failing = false;
     if (link->freed) {
@@ -514,7 +514,7 @@ static void link_greet(struct link *link)
 
 static void link_on_connect(struct stream *stream, int status)
 {
-    struct link *link = link_from(stream->host);
+    struct link *link = link_from(stream->context);
 
     if (status < 0) {
         link_fail(link, stream_strerror(stream, status));
@@ -751,9 +751,9 @@ static void link_admit(struct link *link, int status)
 }
 
 /* The port has read the protocol byte. */
-static void link_take(void *host, struct stream *stream)
+static void link_take(void *context, struct stream *stream)
 {
-    struct link_listener *listener = host;
+    struct link_listener *listener = context;
     struct link *link = link_new_incoming(listener);
 
     if (link != NULL) {

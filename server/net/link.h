@@ -63,19 +63,19 @@ struct port;
 
 struct link_handlers {
     const struct trust *trust; /* of links that dial (port.h); NULL: plain */
-    void *host;
+    void *context;
     /* Both hellos were exchanged; `peer` is valid until on_down. */
-    void (*on_up)(void *host, struct link *link, const struct link_identity *peer);
+    void (*on_up)(void *context, struct link *link, const struct link_identity *peer);
     /* Was up, and is not any more. A dialled link goes on trying by itself; an incoming one is
      * freed after this. */
-    void (*on_down)(void *host, struct link *link, const char *reason);
+    void (*on_down)(void *context, struct link *link, const char *reason);
     /* The payload is borrowed for the call. */
-    void (*on_frame)(void *host, struct link *link, uint8_t type, struct slice payload);
+    void (*on_frame)(void *context, struct link *link, uint8_t type, struct slice payload);
     /* A dialled link could not be made (and will be tried again). May be NULL. */
-    void (*on_failed)(void *host, struct link *link, const char *reason);
+    void (*on_failed)(void *context, struct link *link, const char *reason);
     /* One side has refused the other, as of another datacenter or cluster, or for what it is told
      * by the caller; the link ends, as the other handlers tell. May be NULL. */
-    void (*on_refused)(void *host, struct link *link, const char *reason);
+    void (*on_refused)(void *context, struct link *link, const char *reason);
 };
 
 /* Dials `address` ("host", "host:port", "[v6]:port") now and, whenever it is down, again with

@@ -146,10 +146,10 @@ static void mux_forget(struct mux *mux, struct mux_channel *channel)
 }
 
 void mux_init(struct mux *mux, bool opens, uint32_t seed, const struct mux_handlers *handlers,
-              void *host)
+              void *context)
 {
     *mux = (struct mux){
-        .handlers = handlers, .host = host, .opens = opens, .next_id = 1, .seed = seed | 1};
+        .handlers = handlers, .context = context, .opens = opens, .next_id = 1, .seed = seed | 1};
 }
 
 void mux_deinit(struct mux *mux)
@@ -252,7 +252,7 @@ static void mux_end(struct mux *mux, struct mux_channel *channel, enum mux_end e
     if (end != MUX_FINISHED) {
         channel->finished = true; /* Nobody reads what we send. */
     }
-    mux->handlers->on_end(mux->host, channel, end);
+    mux->handlers->on_end(mux->context, channel, end);
 }
 
 void mux_break(struct mux *mux)
@@ -287,7 +287,7 @@ static bool mux_accept(struct mux *mux, uint32_t id)
         return false;
     }
     if (!mux->stopping && mux->channel_count < MUX_CHANNELS_MAX && mux_grow(mux)) {
-        channel = mux->handlers->on_open(mux->host);
+        channel = mux->handlers->on_open(mux->context);
     }
     if (channel == NULL) {
         mux_put_frame(mux, FRAME_WINDOW, FLAG_RST, id, 0);
@@ -325,7 +325,7 @@ static bool mux_take_channel_frame(struct mux *mux, const struct frame *frame)
             channel->send_bytes = frame->length > UINT32_MAX - channel->send_bytes
                                       ? UINT32_MAX
                                       : channel->send_bytes + frame->length;
-            mux->handlers->on_window(mux->host, channel);
+            mux->handlers->on_window(mux->context, channel);
             channel = mux_find(mux, frame->id); /* It may have been closed. */
         }
     } else if (frame->length > 0) {
@@ -366,7 +366,7 @@ static bool mux_take_frame(struct mux *mux)
         return true;
     case FRAME_GO_AWAY:
         mux->leaves = true;
-        mux->handlers->on_go_away(mux->host, frame.length);
+        mux->handlers->on_go_away(mux->context, frame.length);
         return true;
     default:
         return mux_fail(mux, MUX_PROTOCOL_ERROR);
@@ -380,7 +380,7 @@ static size_t mux_take_payload(struct mux *mux, struct slice bytes)
 
     mux->payload_bytes -= (uint32_t)size;
     if (mux->receiver != NULL) {
-        mux->handlers->on_data(mux->host, mux->receiver, slice_from(bytes.data, size));
+        mux->handlers->on_data(mux->context, mux->receiver, slice_from(bytes.data, size));
     }
     if (mux->receiver != NULL && mux->payload_bytes == 0 && mux->ends) { /* not closed there */
         mux_end(mux, mux->receiver, MUX_FINISHED);

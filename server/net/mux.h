@@ -52,18 +52,18 @@ struct mux_channel {
 /* Each may call any function of this header but mux_feed and mux_deinit. */
 struct mux_handlers {
     /* The other side opens a channel: where it is kept; NULL: it is refused. */
-    struct mux_channel *(*on_open)(void *host);
+    struct mux_channel *(*on_open)(void *context);
     /* The next bytes, at least one. Once the owner is done with them: mux_taken. */
-    void (*on_data)(void *host, struct mux_channel *channel, struct slice bytes);
+    void (*on_data)(void *context, struct mux_channel *channel, struct slice bytes);
     /* send_bytes has grown. */
-    void (*on_window)(void *host, struct mux_channel *channel);
-    void (*on_end)(void *host, struct mux_channel *channel, enum mux_end end);
-    void (*on_go_away)(void *host, uint32_t reason);
+    void (*on_window)(void *context, struct mux_channel *channel);
+    void (*on_end)(void *context, struct mux_channel *channel, enum mux_end end);
+    void (*on_go_away)(void *context, uint32_t reason);
 };
 
 struct mux {
     const struct mux_handlers *handlers;
-    void *host;
+    void *context;
     struct buffer out; /* to be sent: the host takes it from the front, and calls mux_sent */
     size_t last_at;    /* in `out`: the last frame, if it may still be changed, of the channel */
     uint32_t last_id;  /* with this id; 0: it may not */
@@ -89,7 +89,7 @@ struct mux {
  * any number that the other side does not know, so that it cannot choose channels which are slow to
  * find. */
 void mux_init(struct mux *mux, bool opens, uint32_t seed, const struct mux_handlers *handlers,
-              void *host);
+              void *context);
 /* No channel may be left: see mux_break. */
 void mux_deinit(struct mux *mux);
 

@@ -50,7 +50,7 @@ struct port {
     struct rate_bucket refusals; /* that are logged */
     struct {
         port_take take; /* NULL: nobody's */
-        void *host;
+        void *context;
     } protocols[UINT8_MAX + 1]; /* by first byte */
     bool freed;
     size_t references; /* handles, guests and clients */
@@ -184,7 +184,7 @@ static void guest_end(struct port_guest *guest)
 
 static void guest_on_close(struct stream *stream)
 {
-    struct port_guest *guest = stream->host;
+    struct port_guest *guest = stream->context;
 
     port_release(guest->port);
     free(guest);
@@ -192,7 +192,7 @@ static void guest_on_close(struct stream *stream)
 
 static uv_buf_t guest_on_alloc(struct stream *stream)
 {
-    struct port_guest *guest = stream->host;
+    struct port_guest *guest = stream->context;
 
     /* The rest is for who takes the connection. */
     return uv_buf_init(guest->said + guest->size,
@@ -207,7 +207,7 @@ static void guest_refuse(struct port_guest *guest, const char *reason)
 
 static void guest_on_secure(struct stream *stream, int status)
 {
-    struct port_guest *guest = stream->host;
+    struct port_guest *guest = stream->context;
 
     guest->keyed = guest->said[0] == PORT_BYTE_KEY;
     if (status != 0) {
@@ -278,14 +278,14 @@ static void guest_hand_over(struct port_guest *guest, uint8_t protocol)
     stream_read_stop(&guest->stream);
     guest->stream.admitted = true;
     if (port->protocols[protocol].take != NULL) {
-        port->protocols[protocol].take(port->protocols[protocol].host, &guest->stream);
+        port->protocols[protocol].take(port->protocols[protocol].context, &guest->stream);
     }
     guest_end(guest); /* No effect on a stream that was taken. */
 }
 
 static void guest_on_read(struct stream *stream, ssize_t count)
 {
-    struct port_guest *guest = stream->host;
+    struct port_guest *guest = stream->context;
     const struct trust *trust = guest->port->trust;
     const uint8_t first = (uint8_t)guest->said[0];
 
@@ -329,7 +329,7 @@ static void port_on_timer(uv_timer_t *timer)
 
 static void port_on_connection(struct stream_listener *listener, int status)
 {
-    struct port *port = listener->host;
+    struct port *port = listener->context;
 
     if (status < 0) {
         log_write(LOG_WARN, LOG_MODULE, "cannot accept a connection on the server port: %s",
@@ -364,7 +364,7 @@ static void port_on_connection(struct stream_listener *listener, int status)
 
 static void port_on_listener_closed(struct stream_listener *listener)
 {
-    port_release(listener->host);
+    port_release(listener->context);
 }
 
 static void port_on_timer_closed(uv_handle_t *handle)
@@ -394,7 +394,7 @@ int port_new(uv_loop_t *loop, const char *ip, uint16_t number, struct port **out
     port->timer.data = port;
     port->listener.on_connection = port_on_connection;
     port->listener.on_close = port_on_listener_closed;
-    port->listener.host = port;
+    port->listener.context = port;
     const int rc =
         stream_listen(&port->listener, loop, (const struct sockaddr *)&address, PORT_BACKLOG);
 
@@ -406,10 +406,10 @@ int port_new(uv_loop_t *loop, const char *ip, uint16_t number, struct port **out
     return 0;
 }
 
-void port_serve(struct port *port, uint8_t first_byte, port_take take, void *host)
+void port_serve(struct port *port, uint8_t first_byte, port_take take, void *context)
 {
     port->protocols[first_byte].take = take;
-    port->protocols[first_byte].host = host;
+    port->protocols[first_byte].context = context;
 }
 
 void port_guard(struct port *port, const struct trust *trust)
@@ -444,9 +444,10 @@ void port_free(struct port *port)
 /* --- calling --- */
 
 int port_connect(const struct trust *trust, struct stream *stream, uv_loop_t *loop,
-                 const struct sockaddr *address, const struct stream_handlers *handlers, void *host)
+                 const struct sockaddr *address, const struct stream_handlers *handlers,
+                 void *context)
 {
-    const int rc = stream_connect(stream, loop, address, handlers, host);
+    const int rc = stream_connect(stream, loop, address, handlers, context);
 
     if (rc != 0 || trust == NULL || (!trust->verify_outgoing && !trust->key_outgoing)) {
         return rc;

@@ -50,18 +50,18 @@ struct trust {
  * (borrowed) demands, and the protocol's first byte is due. NULL: plain. */
 int port_connect(const struct trust *trust, struct stream *stream, uv_loop_t *loop,
                  const struct sockaddr *address, const struct stream_handlers *handlers,
-                 void *host);
+                 void *context);
 
 struct port;
 
 /* Takes the connection over with stream_take, within the call; else it is closed. `stream` has read
  * nothing but the first byte. */
-typedef void (*port_take)(void *host, struct stream *stream);
+typedef void (*port_take)(void *context, struct stream *stream);
 
 /* Listens. An error names address and port. */
 int port_new(uv_loop_t *loop, const char *ip, uint16_t port, struct port **out, struct errmsg *err);
 /* Connections that begin with this byte go to `take` from now on; NULL: to nobody. */
-void port_serve(struct port *port, uint8_t first_byte, port_take take, void *host);
+void port_serve(struct port *port, uint8_t first_byte, port_take take, void *context);
 /* Who is let in from now on; before, anybody is. Borrowed until the loop has ended. */
 void port_guard(struct port *port, const struct trust *trust);
 /* How many connections one address may have; 0: any number. */

@@ -45,7 +45,7 @@ int stream_address(const char *ip, uint16_t port, struct sockaddr_storage *out)
 /* --- life --- */
 
 static void stream_open(struct stream *stream, uv_loop_t *loop, int family,
-                        const struct stream_handlers *handlers, void *host)
+                        const struct stream_handlers *handlers, void *context)
 {
     int rc;
 
@@ -59,7 +59,7 @@ static void stream_open(struct stream *stream, uv_loop_t *loop, int family,
     }
     stream->uv.handle.data = stream;
     stream->handlers = handlers;
-    stream->host = host;
+    stream->context = context;
     stream->open = true;
 }
 
@@ -80,12 +80,12 @@ static void stream_on_connect(uv_connect_t *connect, int status)
 }
 
 int stream_connect(struct stream *stream, uv_loop_t *loop, const struct sockaddr *address,
-                   const struct stream_handlers *handlers, void *host)
+                   const struct stream_handlers *handlers, void *context)
 {
     uv_connect_t *connect = malloc(sizeof(*connect));
     int rc = 0;
 
-    stream_open(stream, loop, address->sa_family, handlers, host);
+    stream_open(stream, loop, address->sa_family, handlers, context);
     if (connect == NULL) {
         return UV_ENOMEM;
     }
@@ -572,20 +572,20 @@ int stream_listen_on(struct stream_listener *listener, uv_loop_t *loop, int fd, 
 }
 
 int stream_accept(struct stream_listener *listener, struct stream *stream,
-                  const struct stream_handlers *handlers, void *host)
+                  const struct stream_handlers *handlers, void *context)
 {
-    stream_open(stream, listener->uv.loop, AF_UNSPEC, handlers, host);
+    stream_open(stream, listener->uv.loop, AF_UNSPEC, handlers, context);
     return uv_accept((uv_stream_t *)&listener->uv, &stream->uv.stream);
 }
 
 int stream_take(struct stream *stream, struct stream *from, const struct stream_handlers *handlers,
-                void *host)
+                void *context)
 {
     const int fd = stream_descriptor(from);
 
     assert(fd >= 0);
     assert(!from->reading);
-    stream_open(stream, from->uv.handle.loop, AF_UNSPEC, handlers, host);
+    stream_open(stream, from->uv.handle.loop, AF_UNSPEC, handlers, context);
     /* libuv's handles cannot be moved, but their sockets can have a second name. */
     const int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
     int rc = copy < 0 ? -errno : uv_tcp_open(&stream->uv.tcp, copy);

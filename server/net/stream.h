@@ -55,7 +55,7 @@ struct stream_write {
         } channel;
     } uv;
     void (*on_written)(struct stream_write *write, int status);
-    void *host; /* the owner's */
+    void *context; /* the owner's */
 };
 
 /* What a channel has in place of a socket: trunk.c's alone. */
@@ -82,7 +82,7 @@ struct stream_lease {
 struct stream {
     /* Private but for `host`. */
     const struct stream_handlers *handlers;
-    void *host; /* the owner's */
+    void *context; /* the owner's */
     struct tls *tls;
     struct stream_lease *lease; /* NULL: nobody counts */
     struct trunk *trunk;        /* the connection that a channel is on; NULL: a socket */
@@ -114,7 +114,7 @@ void stream_address_bytes(const struct sockaddr_storage *address, unsigned char 
 /* Begins a connection to an IP address or a Unix socket; on_connect tells. `stream` may hold
  * anything. Handlers are borrowed until on_close. After an error, too, stream_close is due. */
 int stream_connect(struct stream *stream, uv_loop_t *loop, const struct sockaddr *address,
-                   const struct stream_handlers *handlers, void *host);
+                   const struct stream_handlers *handlers, void *context);
 
 /* From now on all goes through TLS; on_secure tells when: until then neither reads nor writes.
  * Takes `tls` (tls.h), in any case. */
@@ -175,7 +175,7 @@ struct stream_listener {
      * none, and the listener goes on. */
     void (*on_connection)(struct stream_listener *listener, int status);
     void (*on_close)(struct stream_listener *listener);
-    void *host; /* the owner's */
+    void *context; /* the owner's */
     /* Private: takes what is refused. libuv accepts no further connection until the last one is
      * taken: one that is only left where it is would make the port deaf for good. */
     uv_tcp_t spare;
@@ -192,12 +192,12 @@ int stream_listen(struct stream_listener *listener, uv_loop_t *loop, const struc
 int stream_listen_on(struct stream_listener *listener, uv_loop_t *loop, int fd, int backlog);
 /* Takes the connection that waits. As for stream_connect, stream_close is due in any case. */
 int stream_accept(struct stream_listener *listener, struct stream *stream,
-                  const struct stream_handlers *handlers, void *host);
+                  const struct stream_handlers *handlers, void *context);
 /* Moves the connection, and its lease, of another owner's stream, which is closed, to this one.
  * `from` does not read and has nothing under way. As for stream_connect, stream_close is due in any
  * case. */
 int stream_take(struct stream *stream, struct stream *from, const struct stream_handlers *handlers,
-                void *host);
+                void *context);
 /* Closes the connection that waits, without memory for it. */
 void stream_refuse(struct stream_listener *listener);
 void stream_listener_close(struct stream_listener *listener);

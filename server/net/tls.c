@@ -312,7 +312,7 @@ static struct slice key_find(const struct tls_keys *keys, struct slice use, cons
     unsigned char ours[TLS_PROOF_BYTES];
     struct slice key;
 
-    for (size_t i = 0; key_derive(key = keys->at(keys->host, i), use, ours); i++) {
+    for (size_t i = 0; key_derive(key = keys->at(keys->context, i), use, ours); i++) {
         if (CRYPTO_memcmp(ours, derived, sizeof(ours)) == 0) {
             return key;
         }
@@ -341,7 +341,7 @@ static int key_on_offer(SSL *ssl, const EVP_MD *digest, const unsigned char **id
                         size_t *size, SSL_SESSION **session)
 {
     struct tls *tls = SSL_get_app_data(ssl);
-    const struct slice key = tls->keys->at(tls->keys->host, 0);
+    const struct slice key = tls->keys->at(tls->keys->context, 0);
 
     (void)digest; /* Only one suite is offered. */
     *identity = tls->identity;
@@ -399,7 +399,7 @@ static int tls_send_proof(struct tls *tls)
     unsigned char proof[1 + TLS_PROOF_BYTES] = {tls->mark};
     char bound[TLS_PROOF_BYTES];
 
-    if (!tls_export(tls, bound) || !key_derive(tls->keys->at(tls->keys->host, 0),
+    if (!tls_export(tls, bound) || !key_derive(tls->keys->at(tls->keys->context, 0),
                                                slice_from(bound, sizeof(bound)), proof + 1)) {
         return UV_ENOMEM;
     }

@@ -56,9 +56,9 @@ void tls_free(struct tls *tls); /* NULL is accepted */
 /* --- keys that both sides have --- */
 
 struct tls_keys {
-    void *host;
+    void *context;
     /* The first is the one that we use, all are accepted. Empty behind the last. */
-    struct slice (*at)(void *host, size_t position);
+    struct slice (*at)(void *context, size_t position);
 };
 
 /* TLS 1.3 without certificates: each side proves that it has a key (RFC 8446, 2.2). `context` must

@@ -32,7 +32,7 @@ struct trunk {
     bool due; /* in owner->due */
     enum trunk_state state;
     const struct trunk_handlers *handlers; /* NULL: nobody is told any more */
-    void *host;
+    void *context;
     struct stream stream;
     bool closed;               /* the stream */
     const char *failure;       /* found in a call from outside: told in the trunk's turn */
@@ -100,11 +100,11 @@ static void channel_set_due(struct stream *stream)
 }
 
 static void channel_init(struct trunk *trunk, struct stream *stream,
-                         const struct stream_handlers *handlers, void *host)
+                         const struct stream_handlers *handlers, void *context)
 {
     memset(stream, 0, STREAM_CHANNEL_BYTES);
     stream->handlers = handlers;
-    stream->host = host;
+    stream->context = context;
     stream->trunk = trunk;
     stream->open = true;
     STAILQ_INIT(&stream->uv.channel.written);
@@ -370,7 +370,7 @@ struct trunk_parcel {
 
 static void parcel_on_written(struct stream_write *write, int status)
 {
-    struct trunk_parcel *parcel = write->host;
+    struct trunk_parcel *parcel = write->context;
 
     (void)status; /* Nobody asked. */
     buffer_deinit(&parcel->bytes);
@@ -391,7 +391,7 @@ int trunk_channel_send(struct stream *stream, struct buffer *bytes)
             rest.base += sent;
             rest.len -= sent;
             *parcel = (struct trunk_parcel){
-                .write = {.on_written = parcel_on_written, .host = parcel}, .bytes = *bytes};
+                .write = {.on_written = parcel_on_written, .context = parcel}, .bytes = *bytes};
             *bytes = (struct buffer){0};
             return trunk_channel_write(stream, &parcel->write, &rest, 1); /* Cannot fail now. */
         }
@@ -463,7 +463,7 @@ static void trunk_fail(struct trunk *trunk, const char *reason)
 
 static void trunk_on_written(struct stream_write *write, int status)
 {
-    struct trunk *trunk = write->host;
+    struct trunk *trunk = write->context;
 
     trunk->writing = false;
     buffer_deinit(&trunk->flying);
@@ -535,9 +535,9 @@ static void trunk_take_turn(struct trunk *trunk)
 
 /* --- what the multiplexer tells --- */
 
-static struct mux_channel *trunk_on_open(void *host)
+static struct mux_channel *trunk_on_open(void *context)
 {
-    struct trunk *trunk = host;
+    struct trunk *trunk = context;
 
     trunk->accepted = NULL;
     if (trunk->handlers != NULL) {
@@ -555,11 +555,11 @@ static struct mux_channel *trunk_on_open(void *host)
     return &stream->uv.channel.mux;
 }
 
-static void trunk_on_data(void *host, struct mux_channel *mux, struct slice bytes)
+static void trunk_on_data(void *context, struct mux_channel *mux, struct slice bytes)
 {
     struct stream *stream = stream_from(mux);
 
-    (void)host;
+    (void)context;
     if (stream->uv.channel.held == NULL) {
         channel_feed(stream, &bytes);
     }
@@ -568,19 +568,19 @@ static void trunk_on_data(void *host, struct mux_channel *mux, struct slice byte
     }
 }
 
-static void trunk_on_window(void *host, struct mux_channel *mux)
+static void trunk_on_window(void *context, struct mux_channel *mux)
 {
-    (void)host;
+    (void)context;
     if (!STAILQ_EMPTY(&stream_from(mux)->uv.channel.writing)) {
         channel_pump(stream_from(mux));
     }
 }
 
-static void trunk_on_end(void *host, struct mux_channel *mux, enum mux_end end)
+static void trunk_on_end(void *context, struct mux_channel *mux, enum mux_end end)
 {
     struct stream *stream = stream_from(mux);
 
-    (void)host;
+    (void)context;
     if (end != MUX_FINISHED) {
         channel_break(stream, end == MUX_REFUSED ? UV_ECONNREFUSED : UV_ECONNRESET);
         return;
@@ -591,9 +591,9 @@ static void trunk_on_end(void *host, struct mux_channel *mux, enum mux_end end)
     }
 }
 
-static void trunk_on_go_away(void *host, uint32_t reason)
+static void trunk_on_go_away(void *context, uint32_t reason)
 {
-    struct trunk *trunk = host;
+    struct trunk *trunk = context;
 
     if (trunk->handlers != NULL) {
         trunk->handlers->on_go_away(trunk, reason);
@@ -652,7 +652,7 @@ static struct slice trunk_take_hello(struct trunk *trunk, struct slice bytes)
 
 static void trunk_on_read(struct stream *stream, ssize_t count)
 {
-    struct trunk *trunk = stream->host;
+    struct trunk *trunk = stream->context;
     struct slice bytes = slice_from(trunk_input, count > 0 ? (size_t)count : 0);
 
     if (count < 0) {
@@ -684,7 +684,7 @@ static void trunk_on_read(struct stream *stream, ssize_t count)
 
 static void trunk_on_connect(struct stream *stream, int status)
 {
-    struct trunk *trunk = stream->host;
+    struct trunk *trunk = stream->context;
 
     if (status == 0) {
         stream_watch_peer(stream, TRUNK_UNACKNOWLEDGED_MS, TRUNK_KEEPALIVE_S);
@@ -700,7 +700,7 @@ static void trunk_on_connect(struct stream *stream, int status)
 
 static void trunk_on_close(struct stream *stream)
 {
-    struct trunk *trunk = stream->host;
+    struct trunk *trunk = stream->context;
 
     trunk->closed = true;
     trunk_maybe_free(trunk);
@@ -719,7 +719,7 @@ static void trunks_on_timer(uv_timer_t *timer);
 static void trunks_maybe_close(struct trunks *trunks);
 
 static struct trunk *trunk_new(struct trunks *trunks, bool opens,
-                               const struct trunk_handlers *handlers, void *host)
+                               const struct trunk_handlers *handlers, void *context)
 {
     struct trunk *trunk = calloc(1, sizeof(*trunk));
     uint32_t seed;
@@ -731,8 +731,8 @@ static struct trunk *trunk_new(struct trunks *trunks, bool opens,
     random_bytes(&seed, sizeof(seed));
     trunk->owner = trunks;
     trunk->handlers = handlers;
-    trunk->host = host;
-    trunk->write = (struct stream_write){.on_written = trunk_on_written, .host = trunk};
+    trunk->context = context;
+    trunk->write = (struct stream_write){.on_written = trunk_on_written, .context = trunk};
     TAILQ_INIT(&trunk->turns);
     TAILQ_INIT(&trunk->blocked);
     mux_init(&trunk->mux, opens, seed, &trunk_mux_handlers, trunk);
@@ -765,9 +765,10 @@ static void trunk_maybe_free(struct trunk *trunk)
 }
 
 struct trunk *trunk_connect(struct trunks *trunks, const struct sockaddr *address,
-                            struct slice hello, const struct trunk_handlers *handlers, void *host)
+                            struct slice hello, const struct trunk_handlers *handlers,
+                            void *context)
 {
-    struct trunk *trunk = trunk_new(trunks, true, handlers, host);
+    struct trunk *trunk = trunk_new(trunks, true, handlers, context);
 
     if (trunk == NULL) {
         return NULL;
@@ -784,9 +785,9 @@ struct trunk *trunk_connect(struct trunks *trunks, const struct sockaddr *addres
 }
 
 struct trunk *trunk_take(struct trunks *trunks, struct stream *from,
-                         const struct trunk_handlers *handlers, void *host)
+                         const struct trunk_handlers *handlers, void *context)
 {
-    struct trunk *trunk = trunk_new(trunks, false, handlers, host);
+    struct trunk *trunk = trunk_new(trunks, false, handlers, context);
 
     if (trunk == NULL) {
         stream_close(from);
@@ -806,9 +807,9 @@ struct trunk *trunk_take(struct trunks *trunks, struct stream *from,
     return trunk;
 }
 
-void *trunk_host(const struct trunk *trunk)
+void *trunk_context(const struct trunk *trunk)
 {
-    return trunk->host;
+    return trunk->context;
 }
 
 size_t trunk_channel_count(const struct trunk *trunk)
@@ -823,12 +824,12 @@ void *trunk_channel_owner(size_t offset)
 }
 
 bool trunk_open(struct trunk *trunk, struct stream *stream, const struct stream_handlers *handlers,
-                void *host)
+                void *context)
 {
     if (trunk->state != TRUNK_UP) {
         return false;
     }
-    channel_init(trunk, stream, handlers, host);
+    channel_init(trunk, stream, handlers, context);
     if (!mux_open(&trunk->mux, &stream->uv.channel.mux)) {
         stream->open = false;
         trunk->stream_count--;
@@ -839,10 +840,10 @@ bool trunk_open(struct trunk *trunk, struct stream *stream, const struct stream_
 }
 
 void trunk_accept(struct trunk *trunk, struct stream *stream,
-                  const struct stream_handlers *handlers, void *host)
+                  const struct stream_handlers *handlers, void *context)
 {
     assert(trunk->accepted == NULL);
-    channel_init(trunk, stream, handlers, host);
+    channel_init(trunk, stream, handlers, context);
     trunk->accepted = stream;
 }
 

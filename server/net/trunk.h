@@ -75,11 +75,12 @@ void trunks_close(struct trunks *trunks, void (*on_closed)(struct trunks *trunks
 /* Connects; `hello` is sent before the first frame. Handlers are borrowed for the trunk's life.
  * NULL: no memory. All other failures: on_down. */
 struct trunk *trunk_connect(struct trunks *trunks, const struct sockaddr *address,
-                            struct slice hello, const struct trunk_handlers *handlers, void *host);
+                            struct slice hello, const struct trunk_handlers *handlers,
+                            void *context);
 /* Takes a connection that came in (port.h). NULL: no memory, or no descriptor; it is closed. */
 struct trunk *trunk_take(struct trunks *trunks, struct stream *from,
-                         const struct trunk_handlers *handlers, void *host);
-void *trunk_host(const struct trunk *trunk);
+                         const struct trunk_handlers *handlers, void *context);
+void *trunk_context(const struct trunk *trunk);
 /* How many channels are open. */
 size_t trunk_channel_count(const struct trunk *trunk);
 
@@ -91,10 +92,10 @@ void *trunk_channel_owner(size_t offset);
  * there has seen what was sent, else UV_ECONNRESET. False: the other side takes no more, and there
  * is nothing to close. */
 bool trunk_open(struct trunk *trunk, struct stream *stream, const struct stream_handlers *handlers,
-                void *host);
+                void *context);
 /* In on_channel: takes the new channel, as trunk_open does. */
 void trunk_accept(struct trunk *trunk, struct stream *stream,
-                  const struct stream_handlers *handlers, void *host);
+                  const struct stream_handlers *handlers, void *context);
 /* Takes no new channels from now on, and says so. */
 void trunk_go_away(struct trunk *trunk);
 /* Closes the connection; its channels fail, and are still to be closed by their owners. */

@@ -68,9 +68,9 @@ static struct peer *peers_find_link(struct peers *peers, const struct link *link
     return NULL;
 }
 
-static void peers_on_up(void *host, struct link *link, const struct link_identity *identity)
+static void peers_on_up(void *context, struct link *link, const struct link_identity *identity)
 {
-    struct peers *peers = host;
+    struct peers *peers = context;
     struct peer *peer = peers_find_link(peers, link);
 
     assert(peer != NULL);
@@ -87,23 +87,23 @@ static void peers_on_up(void *host, struct link *link, const struct link_identit
     peer->mistaken = false;
     log_write(LOG_DEBUG, LOG_MODULE, "connected: name=%s address=%s", identity->name,
               peer->address);
-    peers->handlers.on_up(peers->handlers.host, peer->id);
+    peers->handlers.on_up(peers->handlers.context, peer->id);
 }
 
-static void peers_on_down(void *host, struct link *link, const char *reason)
+static void peers_on_down(void *context, struct link *link, const char *reason)
 {
-    struct peers *peers = host;
+    struct peers *peers = context;
     struct peer *peer = peers_find_link(peers, link);
 
     assert(peer != NULL);
     log_write(LOG_DEBUG, LOG_MODULE, "connection lost: address=%s reason=\"%s\"", peer->address,
               reason);
-    peers->handlers.on_down(peers->handlers.host, peer->id);
+    peers->handlers.on_down(peers->handlers.context, peer->id);
 }
 
-static void peers_on_refused(void *host, struct link *link, const char *reason)
+static void peers_on_refused(void *context, struct link *link, const char *reason)
 {
-    struct peers *peers = host;
+    struct peers *peers = context;
     const uint64_t now_ms = uv_now(peers->loop);
 
     if (peers->refused_ms == 0 || duration_since_ms(peers->refused_ms, now_ms) >= PEERS_REPEAT_MS) {
@@ -123,9 +123,9 @@ static bool peers_hears(const struct peers *peers, const struct link_identity *i
             uuid_equal(&peers->self.cluster_id, &identity->cluster_id));
 }
 
-static void peers_on_frame(void *host, struct link *link, uint8_t type, struct slice payload)
+static void peers_on_frame(void *context, struct link *link, uint8_t type, struct slice payload)
 {
-    struct peers *peers = host;
+    struct peers *peers = context;
 
     if (!peers_hears(peers, link_peer(link))) {
         if (type == MESSAGE_STANDING || type == MESSAGE_VITALS) {
@@ -134,7 +134,8 @@ static void peers_on_frame(void *host, struct link *link, uint8_t type, struct s
         peers_on_refused(peers, link, "it is no server of this cluster, and no member");
         return;
     }
-    peers->handlers.on_frame(peers->handlers.host, peers_id(&link_peer(link)->id), type, payload);
+    peers->handlers.on_frame(peers->handlers.context, peers_id(&link_peer(link)->id), type,
+                             payload);
 }
 
 /* Whether somebody speaks under the number of a server that is dialled elsewhere, or of this one: a
@@ -154,10 +155,10 @@ static bool peers_is_impostor(const struct peers *peers, const struct link_ident
 }
 
 /* An incoming link only carries the other side's frames. Its context says that it was refused. */
-static void peers_on_incoming_up(void *host, struct link *link,
+static void peers_on_incoming_up(void *context, struct link *link,
                                  const struct link_identity *identity)
 {
-    struct peers *peers = host;
+    struct peers *peers = context;
 
     if (peers_is_impostor(peers, identity)) {
         link_set_context(link, peers);
@@ -165,16 +166,16 @@ static void peers_on_incoming_up(void *host, struct link *link,
     }
 }
 
-static void peers_on_incoming_down(void *host, struct link *link, const char *reason)
+static void peers_on_incoming_down(void *context, struct link *link, const char *reason)
 {
-    struct peers *peers = host;
+    struct peers *peers = context;
 
     if (link_context(link) != NULL) {
         return; /* The server whose node id it carries was not lost. */
     }
     log_write(LOG_DEBUG, LOG_MODULE, "incoming connection ended: address=%s reason=\"%s\"",
               link_address(link), reason);
-    peers->handlers.on_down(peers->handlers.host, peers_id(&link_peer(link)->id));
+    peers->handlers.on_down(peers->handlers.context, peers_id(&link_peer(link)->id));
 }
 
 int peers_new(uv_loop_t *loop, const char *bind_ip, uint16_t port, const struct link_identity *self,
@@ -189,12 +190,12 @@ int peers_new(uv_loop_t *loop, const char *bind_ip, uint16_t port, const struct 
     peers->loop = loop;
     peers->self = *self;
     peers->handlers = *handlers;
-    peers->dialled = (struct link_handlers){.host = peers,
+    peers->dialled = (struct link_handlers){.context = peers,
                                             .on_up = peers_on_up,
                                             .on_down = peers_on_down,
                                             .on_frame = peers_on_frame,
                                             .on_refused = peers_on_refused};
-    peers->incoming = (struct link_handlers){.host = peers,
+    peers->incoming = (struct link_handlers){.context = peers,
                                              .on_up = peers_on_incoming_up,
                                              .on_down = peers_on_incoming_down,
                                              .on_frame = peers_on_frame,

@@ -21,11 +21,11 @@ enum { PEERS_MAX = 64 };
 struct peers;
 
 struct peers_handlers {
-    void *host;
-    void (*on_frame)(void *host, raft_id from, uint8_t type, struct slice payload);
+    void *context;
+    void (*on_frame)(void *context, raft_id from, uint8_t type, struct slice payload);
     /* The dialled link came up; the dialled one, or one from there, went down. */
-    void (*on_up)(void *host, raft_id id);
-    void (*on_down)(void *host, raft_id id);
+    void (*on_up)(void *context, raft_id id);
+    void (*on_down)(void *context, raft_id id);
 };
 
 /* A server's number in Raft: 64 bits hashed (FNV-1a, then mixed) from its node id. Never 0. */

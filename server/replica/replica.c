@@ -122,23 +122,23 @@ static void replica_on_durable_async(uv_async_t *async)
 
 /* --- the log's callbacks, on the writer's thread --- */
 
-void replica_on_durable(void *host, uint64_t sequence)
+void replica_on_durable(void *context, uint64_t sequence)
 {
-    struct replica *replica = host;
+    struct replica *replica = context;
 
     atomic_store(&replica->durable_sequence, sequence);
     (void)uv_async_send(replica->durable_async);
 }
 
-void replica_on_log_failed(void *host, const char *message)
+void replica_on_log_failed(void *context, const char *message)
 {
-    (void)host;
+    (void)context;
     replica_fatal("the Raft log cannot be written: %s", message);
 }
 
-void replica_on_log_full(void *host, bool full)
+void replica_on_log_full(void *context, bool full)
 {
-    struct replica *replica = host;
+    struct replica *replica = context;
 
     atomic_store(&replica->log_full, full);
     log_write(full ? LOG_ERROR : LOG_INFO, REPLICA_LOG,
@@ -242,7 +242,7 @@ static void replica_act_on_leader_changed(struct replica *replica)
     replica_session_leader_changed(replica);
     replica_journal_turn(replica);
     if (replica->options.on_leader_changed != NULL) {
-        replica->options.on_leader_changed(replica->options.host);
+        replica->options.on_leader_changed(replica->options.context);
     }
 }
 
@@ -475,9 +475,9 @@ static void replica_on_raft(struct replica *replica, raft_id from, struct slice 
     }
 }
 
-static void replica_on_frame(void *host, raft_id from, uint8_t type, struct slice payload)
+static void replica_on_frame(void *context, raft_id from, uint8_t type, struct slice payload)
 {
-    struct replica *replica = host;
+    struct replica *replica = context;
 
     if (replica->stopping) {
         return;
@@ -534,9 +534,9 @@ static void replica_on_frame(void *host, raft_id from, uint8_t type, struct slic
     replica_wake(replica);
 }
 
-static void replica_on_peer_up(void *host, raft_id id)
+static void replica_on_peer_up(void *context, raft_id id)
 {
-    struct replica *replica = host;
+    struct replica *replica = context;
 
     replica_space_peer_up(replica, id);
     replica_accused_announce_to(replica, id); /* Before the standing that makes it count. */
@@ -547,9 +547,9 @@ static void replica_on_peer_up(void *host, raft_id id)
     replica_wake(replica);
 }
 
-static void replica_on_peer_down(void *host, raft_id id)
+static void replica_on_peer_down(void *context, raft_id id)
 {
-    struct replica *replica = host;
+    struct replica *replica = context;
     const struct raft_event event = {
         .type = RAFT_EVENT_PEER_LOST, .now_ms = replica_clock_ms(replica), .peer = id};
     int rc;
@@ -580,7 +580,7 @@ static void replica_on_peer_down(void *host, raft_id id)
 static int replica_open_peers(struct replica *replica, struct errmsg *err)
 {
     struct link_identity self = replica->options.self;
-    const struct peers_handlers handlers = {.host = replica,
+    const struct peers_handlers handlers = {.context = replica,
                                             .on_frame = replica_on_frame,
                                             .on_up = replica_on_peer_up,
                                             .on_down = replica_on_peer_down};
@@ -637,9 +637,9 @@ static void replica_init_lists(struct replica *replica)
     TAILQ_INIT(&replica->requests);
 }
 
-static int replica_on_store_read(void *host)
+static int replica_on_store_read(void *context)
 {
-    return replica_apply_flush(host);
+    return replica_apply_flush(context);
 }
 
 int replica_open(const struct replica_options *options, struct replica **out, struct errmsg *err)

@@ -49,10 +49,10 @@ struct replica_options {
     struct watch_table *watches;
     struct metrics *metrics; /* NULL: nothing is counted */
     /* On the loop: another server leads now, or none. May be NULL. */
-    void (*on_leader_changed)(void *host);
+    void (*on_leader_changed)(void *context);
     /* On the loop: another server holds other members for failed than before. May be NULL. */
-    void (*on_accused)(void *host);
-    void *host;
+    void (*on_accused)(void *context);
+    void *context;
 };
 
 /* Opens log and store in data_dir. Until replica_start the store may be read, nothing more. */

@@ -108,7 +108,7 @@ void replica_on_accused(struct replica *replica, raft_id from, struct slice payl
     }
     if (accuser != NULL && !slice_equal(buffer_slice(&accuser->accused), payload) &&
         accused_replace(&accuser->accused, payload) && replica->options.on_accused != NULL) {
-        replica->options.on_accused(replica->options.host);
+        replica->options.on_accused(replica->options.context);
     }
 }
 

@@ -46,7 +46,7 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
     size_t records = 0;
     size_t bytes = 0;
 
-    observer.host = replica;
+    observer.context = replica;
     for (raft_index index = replica->applied_index + 1; index <= last; index++) {
         struct replica_proposal *proposal = replica_write_at(replica, index);
         struct command_result ignored;

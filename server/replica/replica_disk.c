@@ -13,9 +13,9 @@
 static_assert(REPLICA_SLOW_SYNC_MS >= 10, "what is said to be slow is slow on any disk");
 
 /* On the writer's thread, which alone uses `slow`. */
-void replica_on_log_synced(void *host, uint64_t sync_us, size_t entries, size_t bytes)
+void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size_t bytes)
 {
-    struct replica *replica = host;
+    struct replica *replica = context;
     struct replica_slow_disk *slow = &replica->slow;
 
     (void)entries;

@@ -509,13 +509,13 @@ const char *replica_server_name(const struct replica *replica, raft_id id, char 
 _Noreturn void replica_fatal(const char *format, ...) __attribute__((format(printf, 1, 2)));
 
 /* The log writer's callbacks. */
-void replica_on_durable(void *host, uint64_t sequence);
-void replica_on_log_failed(void *host, const char *message);
-void replica_on_log_full(void *host, bool full);
+void replica_on_durable(void *context, uint64_t sequence);
+void replica_on_log_failed(void *context, const char *message);
+void replica_on_log_full(void *context, bool full);
 /* Reads an entry (valid until the next call on the log). False: there is no descriptor or memory
  * for it now, which was logged. Anything else that stands in the way ends the process. */
 bool replica_log_entry(struct replica *replica, raft_index index, struct raft_entry *out);
-void replica_on_log_synced(void *host, uint64_t sync_us, size_t entries, size_t bytes);
+void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size_t bytes);
 
 /* replica_open.c */
 int replica_open_parts(struct replica *replica, struct errmsg *err);

@@ -31,9 +31,9 @@ struct replica_long_work {
 };
 
 /* Runs in the worker, so it only notes the session: timers belong to the loop. */
-static void long_on_ended(void *host, const struct uuid *id, struct slice cause)
+static void long_on_ended(void *context, const struct uuid *id, struct slice cause)
 {
-    struct replica_long_work *work = host;
+    struct replica_long_work *work = context;
 
     buffer_append(&work->ended, id->bytes, UUID_BYTES);
     buffer_put_string(&work->ended, cause);
@@ -42,7 +42,7 @@ static void long_on_ended(void *host, const struct uuid *id, struct slice cause)
 static void long_on_work(uv_work_t *request)
 {
     struct replica_long_work *work = request->data;
-    const struct command_observer observer = {.host = work,
+    const struct command_observer observer = {.context = work,
                                               .session_ended = long_on_ended,
                                               .session_mourned =
                                                   replica_observer_template.session_mourned,

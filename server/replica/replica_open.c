@@ -40,7 +40,7 @@ static struct wal_options open_log_options(struct replica *replica, char *path)
 {
     const char *data_dir = replica->options.data_dir;
     struct wal_options options = {.cache_bytes = REPLICA_LOG_CACHE_BYTES,
-                                  .host = replica,
+                                  .context = replica,
                                   .on_durable = replica_on_durable,
                                   .on_failed = replica_on_log_failed,
                                   .on_full = replica_on_log_full,
@@ -302,7 +302,7 @@ static int open_core(struct replica *replica, const struct raft_state *state, st
                                    .inflight_max = REPLICA_INFLIGHT_MAX,
                                    .uncommitted_max = REPLICA_UNCOMMITTED_MAX,
                                    .batch_end = wal_batch_end,
-                                   .host = replica->wal};
+                                   .context = replica->wal};
     int rc;
 
     random_bytes(&options.seed, sizeof(options.seed));

@@ -13,9 +13,9 @@
 
 /* --- what applying tells --- */
 
-static void session_on_created(void *host, const struct session *session)
+static void session_on_created(void *context, const struct session *session)
 {
-    struct replica *replica = host;
+    struct replica *replica = context;
 
     if (replica->timers_term == replica->term && replica->role == RAFT_LEADER &&
         session->ttl_ms > 0 &&
@@ -25,9 +25,9 @@ static void session_on_created(void *host, const struct session *session)
     }
 }
 
-static void session_on_ended(void *host, const struct uuid *id, struct slice cause)
+static void session_on_ended(void *context, const struct uuid *id, struct slice cause)
 {
-    struct replica *replica = host;
+    struct replica *replica = context;
 
     (void)cause;
     session_timers_remove(replica->timers, id);

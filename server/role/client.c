@@ -13,7 +13,7 @@
 enum { CLIENT_PAUSE_MS = 3000 }; /* between two ticks, which are due each second */
 
 struct client {
-    struct host host;
+    struct daemon daemon;
     struct upstream *upstream;
     struct client_catalog catalog;
     struct client_dns *dns;        /* NULL: off */
@@ -22,10 +22,10 @@ struct client {
 };
 
 /* All that may be alive: who of them serves is upstream's to find out. */
-static void client_on_member(void *owner)
+static void client_on_member(void *context)
 {
-    struct client *client = owner;
-    const struct membership *membership = client->host.membership;
+    struct client *client = context;
+    const struct membership *membership = client->daemon.membership;
     struct upstream_server servers[UPSTREAM_SERVERS_MAX];
     size_t count = 0;
 
@@ -47,9 +47,9 @@ static void client_on_member(void *owner)
 }
 
 /* Servers that could not be reached are tried again at once. */
-static void client_on_back(void *owner)
+static void client_on_back(void *context)
 {
-    struct client *client = owner;
+    struct client *client = context;
 
     if (upstream_server_name(client->upstream) == NULL) {
         upstream_set_servers(client->upstream, NULL, 0); /* With it go their pauses. */
@@ -59,54 +59,54 @@ static void client_on_back(void *owner)
 
 static const char *client_server_name(void *context)
 {
-    const struct host *host = context;
-    const struct client *client = host->owner;
+    const struct daemon *daemon = context;
+    const struct client *client = daemon->context;
 
     return upstream_server_name(client->upstream);
 }
 
-static int client_start(void *owner, struct errmsg *err)
+static int client_start(void *context, struct errmsg *err)
 {
-    struct client *client = owner;
-    struct host *host = &client->host;
-    const struct config *config = host->config;
-    const struct upstream_options options = {.loop = host->loop,
+    struct client *client = context;
+    struct daemon *daemon = &client->daemon;
+    const struct config *config = daemon->config;
+    const struct upstream_options options = {.loop = daemon->loop,
                                              .datacenter = config->datacenter,
                                              .node_name = config->node_name,
-                                             .trust = &host->trust,
+                                             .trust = &daemon->trust,
                                              .hold_ms = config->rpc_hold_timeout_ms};
 
-    if (upstream_new(&options, &client->upstream, err) != 0 || host_start_events(host, err) != 0 ||
-        host_start_membership(host, NULL, err) != 0) {
+    if (upstream_new(&options, &client->upstream, err) != 0 ||
+        daemon_start_events(daemon, err) != 0 || daemon_start_membership(daemon, NULL, err) != 0) {
         return -1;
     }
     client_on_member(client);
-    host->v1.server_name = client_server_name;
-    client_catalog_init(&client->catalog, host->loop, client->upstream, &config->acl);
+    daemon->v1.server_name = client_server_name;
+    client_catalog_init(&client->catalog, daemon->loop, client->upstream, &config->acl);
     const struct agent_catalog catalog = client_catalog_of(&client->catalog);
     struct http_options http = {.upstream = client->upstream};
 
-    if (host_start_agent(host, &catalog, err) != 0) {
+    if (daemon_start_agent(daemon, &catalog, err) != 0) {
         return -1;
     }
-    client_catalog_watch(&client->catalog, host->agent, config->node_name);
-    return host_start_http(host, &http, err) != 0
+    client_catalog_watch(&client->catalog, daemon->agent, config->node_name);
+    return daemon_start_http(daemon, &http, err) != 0
                ? -1
-               : client_dns_start(host, client->upstream, &client->dns, err);
+               : client_dns_start(daemon, client->upstream, &client->dns, err);
 }
 
-static void client_stop(void *owner)
+static void client_stop(void *context)
 {
-    struct client *client = owner;
-    struct host *host = &client->host;
+    struct client *client = context;
+    struct daemon *daemon = &client->daemon;
 
-    host_stop_monitor(host);
-    host_stop_agent(host);
+    daemon_stop_monitor(daemon);
+    daemon_stop_agent(daemon);
     client_catalog_deinit(&client->catalog);
     client_dns_stop(client->dns);
     client->dns = NULL;
-    host_stop_membership(host);
-    host_stop_http(host);
+    daemon_stop_membership(daemon);
+    daemon_stop_http(daemon);
     if (client->telling != NULL) {
         upstream_cancel(client->telling);
         client->telling = NULL;
@@ -119,7 +119,7 @@ static void client_on_left(void *context)
 {
     struct client *client = context;
 
-    host_drain(&client->host);
+    daemon_drain(&client->daemon);
 }
 
 static void client_on_noted(void *context, const struct upstream_answer *answer)
@@ -138,7 +138,7 @@ static void client_note(struct client *client, const char *target)
     const struct upstream_request request = {
         .method = "PUT",
         .target = slice_from_text(target),
-        .token = acl_secret_for(&client->host.config->acl, ACL_USE_AGENT),
+        .token = acl_secret_for(&client->daemon.config->acl, ACL_USE_AGENT),
         .body = SLICE_EMPTY};
 
     if (client->telling == NULL && upstream_server_name(client->upstream) != NULL) {
@@ -146,29 +146,29 @@ static void client_note(struct client *client, const char *target)
     }
 }
 
-static void client_end(void *owner)
+static void client_end(void *context)
 {
-    struct client *client = owner;
+    struct client *client = context;
 
-    if (client->host.leaving) {
-        agent_retire(client->host.agent);
-        membership_leave(client->host.membership, client_on_left, client);
+    if (client->daemon.leaving) {
+        agent_retire(client->daemon.agent);
+        membership_leave(client->daemon.membership, client_on_left, client);
     } else {
         client_note(client, "/v1/internal/note"); /* The stop does not wait for the answer. */
-        host_drain(&client->host);
+        daemon_drain(&client->daemon);
     }
 }
 
-static void client_reload(void *owner, const struct config *config)
+static void client_reload(void *context, const struct config *config)
 {
-    const struct client *client = owner;
+    const struct client *client = context;
 
     client_dns_reload(client->dns, config);
 }
 
-static void client_on_credentials(void *owner, bool redial)
+static void client_on_credentials(void *context, bool redial)
 {
-    struct client *client = owner;
+    struct client *client = context;
 
     if (redial) {
         upstream_set_servers(client->upstream, NULL, 0);
@@ -177,9 +177,9 @@ static void client_on_credentials(void *owner, bool redial)
     client_dns_refresh(client->dns);
 }
 
-static void client_read_metrics(void *owner)
+static void client_read_metrics(void *context)
 {
-    (void)owner;
+    (void)context;
 }
 
 static void client_on_told(void *context, const struct upstream_answer *answer)
@@ -190,10 +190,10 @@ static void client_on_told(void *context, const struct upstream_answer *answer)
     client->telling = NULL;
 }
 
-static void client_tell_coordinate(void *owner)
+static void client_tell_coordinate(void *context)
 {
-    struct client *client = owner;
-    const struct coordinate own = v1_own_coordinate(&client->host.v1);
+    struct client *client = context;
+    const struct coordinate own = v1_own_coordinate(&client->daemon.v1);
     struct buffer body = {0};
 
     v1_put_coordinate(&body, &own);
@@ -201,7 +201,7 @@ static void client_tell_coordinate(void *owner)
         const struct upstream_request request = {
             .method = "PUT",
             .target = SLICE_LITERAL("/v1/coordinate/update"),
-            .token = acl_secret_for(&client->host.config->acl, ACL_USE_AGENT),
+            .token = acl_secret_for(&client->daemon.config->acl, ACL_USE_AGENT),
             .body = buffer_slice(&body),
             .repeatable = true};
 
@@ -212,9 +212,9 @@ static void client_tell_coordinate(void *owner)
 
 /* From outside, a machine that stands still looks like one that is cut off. Only the agent can tell
  * the journal which it was. */
-static void client_tick(void *owner, uint64_t elapsed_ms)
+static void client_tick(void *context, uint64_t elapsed_ms)
 {
-    struct client *client = owner;
+    struct client *client = context;
     const uint64_t now_ms = uv_hrtime() / 1000000;
     char target[96];
 
@@ -231,17 +231,17 @@ static void client_tick(void *owner, uint64_t elapsed_ms)
 
 int client_run(struct config *config)
 {
-    static const struct host_role role = {.name = "agent",
-                                          .start = client_start,
-                                          .stop = client_stop,
-                                          .end = client_end,
-                                          .on_member = client_on_member,
-                                          .on_back = client_on_back,
-                                          .reload = client_reload,
-                                          .on_credentials = client_on_credentials,
-                                          .read_metrics = client_read_metrics,
-                                          .tick = client_tick,
-                                          .tell_coordinate = client_tell_coordinate};
+    static const struct daemon_role role = {.name = "agent",
+                                            .start = client_start,
+                                            .stop = client_stop,
+                                            .end = client_end,
+                                            .on_member = client_on_member,
+                                            .on_back = client_on_back,
+                                            .reload = client_reload,
+                                            .on_credentials = client_on_credentials,
+                                            .read_metrics = client_read_metrics,
+                                            .tick = client_tick,
+                                            .tell_coordinate = client_tell_coordinate};
     struct client *client = calloc(1, sizeof(*client));
 
     if (client == NULL) {
@@ -249,7 +249,7 @@ int client_run(struct config *config)
         config_free(config);
         return 1;
     }
-    const int status = host_run(&client->host, &role, client, config);
+    const int status = daemon_run(&client->daemon, &role, client, config);
 
     free(client);
     return status;

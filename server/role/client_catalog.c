@@ -101,10 +101,10 @@ static void client_put_target(struct buffer *out, struct slice node)
     http_path_escape(out, node);
 }
 
-static void client_fetch(void *host, struct slice node, bool stale,
+static void client_fetch(void *context, struct slice node, bool stale,
                          const struct agent_catalog_reader *reader)
 {
-    struct client_catalog *catalog = host;
+    struct client_catalog *catalog = context;
     struct client_read *read = calloc(1, sizeof(*read));
     struct buffer target = {0};
 
@@ -272,31 +272,31 @@ static void client_send(struct client_catalog *catalog, struct slice token,
     }
 }
 
-static void client_register(void *host, struct slice token,
+static void client_register(void *owner, struct slice token,
                             const struct catalog_registration *registration,
                             agent_catalog_done done, void *context)
 {
     struct buffer command = {0};
 
     command_encode_register(&command, registration);
-    client_send(host, token, &command, done, context);
+    client_send(owner, token, &command, done, context);
     buffer_deinit(&command);
 }
 
-static void client_deregister(void *host, struct slice token, struct slice node,
+static void client_deregister(void *owner, struct slice token, struct slice node,
                               struct slice service_id, struct slice check_id,
                               agent_catalog_done done, void *context)
 {
     struct buffer command = {0};
 
     command_encode_deregister(&command, node, service_id, check_id);
-    client_send(host, token, &command, done, context);
+    client_send(owner, token, &command, done, context);
     buffer_deinit(&command);
 }
 
-static const char *client_strerror(void *host, int error)
+static const char *client_strerror(void *context, int error)
 {
-    const struct client_catalog *catalog = host;
+    const struct client_catalog *catalog = context;
 
     (void)error;
     return catalog->failure;
@@ -319,7 +319,7 @@ void client_catalog_init(struct client_catalog *catalog, uv_loop_t *loop, struct
 
 struct agent_catalog client_catalog_of(struct client_catalog *catalog)
 {
-    return (struct agent_catalog){.host = catalog,
+    return (struct agent_catalog){.context = catalog,
                                   .fetch = client_fetch,
                                   .send_register = client_register,
                                   .send_deregister = client_deregister,

@@ -27,7 +27,7 @@ struct client_dns_fetch {
 };
 
 struct client_dns {
-    struct host_dns *dns;
+    struct daemon_dns *dns;
     struct upstream *upstream;
     const struct acl_settings *acl;
     struct store *store;
@@ -145,7 +145,7 @@ static void dns_cancel(void *context, unsigned place)
 static uint32_t dns_asked_s(void *context, enum dns_mirror_kind kind, struct slice name)
 {
     const struct client_dns *dns = context;
-    const struct dns_server *responder = host_dns_server(dns->dns);
+    const struct dns_server *responder = daemon_dns_server(dns->dns);
 
     return responder == NULL ? 0 : dns_server_asked_s(responder, kind, name);
 }
@@ -154,14 +154,14 @@ static void dns_on_news(void *context)
 {
     const struct client_dns *dns = context;
 
-    dns_server_mirrored(host_dns_server(dns->dns));
+    dns_server_mirrored(daemon_dns_server(dns->dns));
 }
 
 static void dns_on_confirmed(void *context, bool good)
 {
     const struct client_dns *dns = context;
 
-    host_dns_confirmed(dns->dns, good);
+    daemon_dns_confirmed(dns->dns, good);
 }
 
 /* --- what DNS needs --- */
@@ -337,10 +337,10 @@ static int dns_open_handles(struct client_dns *dns, uv_loop_t *loop, struct errm
     return 0;
 }
 
-int client_dns_start(struct host *host, struct upstream *upstream, struct client_dns **out,
+int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct client_dns **out,
                      struct errmsg *err)
 {
-    if (host->config->dns_port < 0) {
+    if (daemon->config->dns_port < 0) {
         return 0;
     }
     struct client_dns *dns = calloc(1, sizeof(*dns));
@@ -349,28 +349,28 @@ int client_dns_start(struct host *host, struct upstream *upstream, struct client
         return errmsg_set(err, -1, "out of memory");
     }
     dns->upstream = upstream;
-    dns->acl = &host->config->acl;
-    if (dns_open_handles(dns, host->loop, err) != 0) {
+    dns->acl = &daemon->config->acl;
+    if (dns_open_handles(dns, daemon->loop, err) != 0) {
         free(dns);
         return -1;
     }
     (void)pthread_mutex_init(&dns->lock, NULL); /* cannot fail */
     *out = dns;
-    if (dns_open(dns, host->config->data_dir, err) != 0) {
+    if (dns_open(dns, daemon->config->data_dir, err) != 0) {
         return -1;
     }
     dns->source = (struct dns_mirror){.context = dns,
                                       .find = mirror_find,
                                       .want = dns_want,
-                                      .wait_ms = host->config->rpc_hold_timeout_ms};
-    const struct host_dns_source source = {.store = dns->store,
-                                           .mirror = &dns->source,
-                                           .tick_ms = TICK_MS,
-                                           .context = dns,
-                                           .tick = dns_tick,
-                                           .confirm = dns_confirm};
+                                      .wait_ms = daemon->config->rpc_hold_timeout_ms};
+    const struct daemon_dns_source source = {.store = dns->store,
+                                             .mirror = &dns->source,
+                                             .tick_ms = TICK_MS,
+                                             .context = dns,
+                                             .tick = dns_tick,
+                                             .confirm = dns_confirm};
 
-    if (host_dns_start(host, &source, &dns->dns, err) != 0) {
+    if (daemon_dns_start(daemon, &source, &dns->dns, err) != 0) {
         return -1;
     }
     dns_turn(dns);
@@ -380,7 +380,7 @@ int client_dns_start(struct host *host, struct upstream *upstream, struct client
 void client_dns_reload(struct client_dns *dns, const struct config *config)
 {
     if (dns != NULL) {
-        host_dns_reload(dns->dns, config);
+        daemon_dns_reload(dns->dns, config);
     }
 }
 
@@ -421,7 +421,7 @@ void client_dns_stop(struct client_dns *dns)
     if (dns == NULL) {
         return;
     }
-    host_dns_stop(dns->dns); /* Its threads read the store. */
+    daemon_dns_stop(dns->dns); /* Its threads read the store. */
     dns->dns = NULL;
     if (dns->snapshots != NULL && dns->writer == NULL && dns->mirror != NULL &&
         dns->saved != mirror_version(dns->mirror)) {

@@ -14,9 +14,9 @@ struct client_dns;
 
 /* All but `out` and `err` are borrowed. `*out` stays NULL if
  * ports.dns is off. */
-int client_dns_start(struct host *host, struct upstream *upstream, struct client_dns **out,
+int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct client_dns **out,
                      struct errmsg *err);
-/* As host_dns_reload. Accepts NULL. */
+/* As daemon_dns_reload. Accepts NULL. */
 void client_dns_reload(struct client_dns *dns, const struct config *config);
 /* The token of DNS may have changed: all is read again. Accepts NULL. */
 void client_dns_refresh(struct client_dns *dns);

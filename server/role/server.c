@@ -11,23 +11,23 @@
 
 enum { SERVER_LAMENT_FIRST_MS = 5000, SERVER_LAMENT_MS = 30 * 1000 };
 
-static void server_on_member(void *owner)
+static void server_on_member(void *context)
 {
-    struct server *server = owner;
+    struct server *server = context;
 
     reconcile_soon(&server->reconcile);
     replica_members_changed(server->replica);
     server->rivals.counted = false;
 }
 
-static void server_on_leader_changed(void *host)
+static void server_on_leader_changed(void *context)
 {
-    struct server *server = host;
+    struct server *server = context;
     const bool leads = replica_is_leader(server->replica);
 
     reconcile_soon(&server->reconcile);
     if (leads && !server->leads) {
-        v1_tell_leader(&server->host.v1);
+        v1_tell_leader(&server->daemon.v1);
     }
     server->leads = leads;
     server_acl_turn(&server->acl);
@@ -46,7 +46,7 @@ static void server_on_nodes_changed(struct watch *watch)
     struct server *server = (struct server *)((char *)watch - offsetof(struct server, nodes_watch));
 
     reconcile_soon(&server->reconcile);
-    agent_catalog_changed(server->host.agent);
+    agent_catalog_changed(server->daemon.agent);
     server_watch_nodes(server);
 }
 
@@ -67,10 +67,10 @@ static struct reconcile_limits server_reconcile_limits(const struct config *conf
 
 static int server_open_replica(struct server *server, struct errmsg *err)
 {
-    const struct config *config = server->host.config;
+    const struct config *config = server->daemon.config;
     const struct replica_options options = {
-        .loop = server->host.loop,
-        .self = host_identity(&server->host),
+        .loop = server->daemon.loop,
+        .self = daemon_identity(&server->daemon),
         .bind_addr = config->bind_addr,
         .data_dir = config->data_dir,
         .journal = !config->disable_journal,
@@ -81,12 +81,12 @@ static int server_open_replica(struct server *server, struct errmsg *err)
         .state_bytes_max = config->state_bytes_max,
         .autopilot = config->autopilot,
         .limits = server_replica_limits(config),
-        .trust = &server->host.trust,
+        .trust = &server->daemon.trust,
         .watches = server->watches,
-        .metrics = server->host.metrics,
+        .metrics = server->daemon.metrics,
         .on_leader_changed = server_on_leader_changed,
         .on_accused = server_on_leader_changed,
-        .host = server,
+        .context = server,
     };
     const int rc = replica_open(&options, &server->replica, err);
 
@@ -103,79 +103,79 @@ static int server_start_http(struct server *server, struct errmsg *err)
     struct http_options options = {
         .store = server->store, .replica = server->replica, .watches = server->watches};
 
-    server->host.v1.coordinates = v1_coordinates_new(server->host.loop, server->replica);
-    if (server->host.v1.coordinates == NULL) {
+    server->daemon.v1.coordinates = v1_coordinates_new(server->daemon.loop, server->replica);
+    if (server->daemon.v1.coordinates == NULL) {
         return errmsg_set(err, -1, "out of memory");
     }
-    const int rc = host_start_http(&server->host, &options, err);
+    const int rc = daemon_start_http(&server->daemon, &options, err);
 
     if (rc == 0) {
         port_limit(replica_port(server->replica),
-                   server->host.config->reloadable.rpc_conns_per_client_max);
-        http_server_serve_agents(server->host.http, replica_port(server->replica));
+                   server->daemon.config->reloadable.rpc_conns_per_client_max);
+        http_server_serve_agents(server->daemon.http, replica_port(server->replica));
         server_rpc_start(server);
     }
     return rc;
 }
 
-static int server_start(void *owner, struct errmsg *err)
+static int server_start(void *context, struct errmsg *err)
 {
-    struct server *server = owner;
-    struct host *host = &server->host;
+    struct server *server = context;
+    struct daemon *daemon = &server->daemon;
 
     if (watch_table_new(&server->watches) != 0) {
         return errmsg_set(err, -1, "out of memory");
     }
-    if (host_start_events(host, err) != 0 || server_open_replica(server, err) != 0 ||
-        host_start_membership(host, replica_cluster_id(server->replica), err) != 0 ||
-        replica_start(server->replica, host->membership, err) != 0) {
+    if (daemon_start_events(daemon, err) != 0 || server_open_replica(server, err) != 0 ||
+        daemon_start_membership(daemon, replica_cluster_id(server->replica), err) != 0 ||
+        replica_start(server->replica, daemon->membership, err) != 0) {
         return -1;
     }
     reconcile_start(&server->reconcile,
-                    &(struct reconcile_options){.loop = host->loop,
+                    &(struct reconcile_options){.loop = daemon->loop,
                                                 .replica = server->replica,
-                                                .membership = host->membership,
+                                                .membership = daemon->membership,
                                                 .store = server->store,
-                                                .metrics = host->metrics,
-                                                .datacenter = host->config->datacenter,
-                                                .limits = server_reconcile_limits(host->config)});
-    server->agent = (struct server_agent){host->loop, host->config, server->replica};
+                                                .metrics = daemon->metrics,
+                                                .datacenter = daemon->config->datacenter,
+                                                .limits = server_reconcile_limits(daemon->config)});
+    server->agent = (struct server_agent){daemon->loop, daemon->config, server->replica};
     const struct agent_catalog catalog = server_agent_catalog(&server->agent);
 
-    if (host_start_agent(host, &catalog, err) != 0 || server_start_http(server, err) != 0) {
+    if (daemon_start_agent(daemon, &catalog, err) != 0 || server_start_http(server, err) != 0) {
         return -1;
     }
     server->nodes_watch.on_wake = server_on_nodes_changed;
     server_watch_nodes(server);
-    if (server_dns_start(host, server->replica, &server->dns, err) != 0) {
+    if (server_dns_start(daemon, server->replica, &server->dns, err) != 0) {
         return -1;
     }
-    server_acl_start(&server->acl, host, server->replica, server->watches,
-                     host_dns_server(server->dns.dns));
+    server_acl_start(&server->acl, daemon, server->replica, server->watches,
+                     daemon_dns_server(server->dns.dns));
     return 0;
 }
 
 /* In the order that lets each part still talk to those that it needs: the agent to the replica, the
  * replica's last refusals to the requests of the HTTP server. */
-static void server_stop(void *owner)
+static void server_stop(void *context)
 {
-    struct server *server = owner;
-    struct host *host = &server->host;
+    struct server *server = context;
+    struct daemon *daemon = &server->daemon;
 
-    host_stop_monitor(host);
+    daemon_stop_monitor(daemon);
     if (server->watches != NULL) {
         watch_remove(server->watches, &server->nodes_watch);
     }
     server_acl_stop(&server->acl);
-    host_stop_agent(host);
+    daemon_stop_agent(daemon);
     reconcile_stop(&server->reconcile);
     server_dns_stop(&server->dns);
     if (server->replica != NULL) {
         replica_stop(server->replica);
     }
-    host_stop_membership(host);
-    host_stop_http(host);
-    v1_coordinates_free(host->v1.coordinates);
+    daemon_stop_membership(daemon);
+    daemon_stop_http(daemon);
+    v1_coordinates_free(daemon->v1.coordinates);
     if (server->replica != NULL) {
         replica_free(server->replica);
         server->replica = NULL;
@@ -192,7 +192,7 @@ static void server_on_handed_over(void *context)
 {
     struct server *server = context;
 
-    host_drain(&server->host);
+    daemon_drain(&server->daemon);
 }
 
 /* This server has no place in the cluster any more; if it still leads, nobody else could. */
@@ -203,40 +203,40 @@ static void server_on_left(void *context)
     replica_hand_over(server->replica, server_on_handed_over, server);
 }
 
-static void server_end(void *owner)
+static void server_end(void *context)
 {
-    struct server *server = owner;
+    struct server *server = context;
 
-    if (server->host.leaving) {
+    if (server->daemon.leaving) {
         replica_leave(server->replica, server_on_left, server);
     } else {
         replica_hand_over(server->replica, server_on_handed_over, server);
     }
 }
 
-static void server_reload(void *owner, const struct config *config)
+static void server_reload(void *context, const struct config *config)
 {
-    struct server *server = owner;
+    struct server *server = context;
     const struct replica_limits limits = server_replica_limits(config);
 
-    host_dns_reload(server->dns.dns, config);
+    daemon_dns_reload(server->dns.dns, config);
     replica_set_limits(server->replica, &limits);
     port_limit(replica_port(server->replica), config->reloadable.rpc_conns_per_client_max);
     const struct reconcile_limits reconcile_limits = server_reconcile_limits(config);
     reconcile_set_limits(&server->reconcile, &reconcile_limits);
 }
 
-static void server_on_credentials(void *owner, bool redial)
+static void server_on_credentials(void *context, bool redial)
 {
-    struct server *server = owner;
+    struct server *server = context;
 
     (void)redial; /* The other servers end what they no longer accept. */
     server_acl_refresh(&server->acl);
 }
 
-static void server_read_metrics(void *owner)
+static void server_read_metrics(void *context)
 {
-    const struct server *server = owner;
+    const struct server *server = context;
 
     replica_metrics(server->replica);
 }
@@ -269,9 +269,9 @@ static void server_lament(const struct server *server)
     buffer_deinit(&missing);
 }
 
-static void server_tick(void *owner, uint64_t elapsed_ms)
+static void server_tick(void *context, uint64_t elapsed_ms)
 {
-    struct server *server = owner;
+    struct server *server = context;
     struct replica_freshness freshness;
 
     server_acl_turn(&server->acl);
@@ -281,7 +281,7 @@ static void server_tick(void *owner, uint64_t elapsed_ms)
         server->leaderless_ms = server->lament_ms = 0;
         return;
     }
-    metrics_count(server->host.metrics, METRIC_RAFT_TIME_WITHOUT_LEADER, elapsed_ms);
+    metrics_count(server->daemon.metrics, METRIC_RAFT_TIME_WITHOUT_LEADER, elapsed_ms);
     server->leaderless_ms += elapsed_ms;
     if (server->leaderless_ms >= server->lament_ms + SERVER_LAMENT_FIRST_MS) {
         server->lament_ms = server->leaderless_ms + SERVER_LAMENT_MS;
@@ -289,25 +289,25 @@ static void server_tick(void *owner, uint64_t elapsed_ms)
     }
 }
 
-static void server_tell_coordinate(void *owner)
+static void server_tell_coordinate(void *context)
 {
-    struct server *server = owner;
+    struct server *server = context;
 
-    v1_tell_coordinate(&server->host.v1);
+    v1_tell_coordinate(&server->daemon.v1);
 }
 
 int server_run(struct config *config)
 {
-    static const struct host_role role = {.name = "server",
-                                          .start = server_start,
-                                          .stop = server_stop,
-                                          .end = server_end,
-                                          .on_member = server_on_member,
-                                          .reload = server_reload,
-                                          .on_credentials = server_on_credentials,
-                                          .read_metrics = server_read_metrics,
-                                          .tick = server_tick,
-                                          .tell_coordinate = server_tell_coordinate};
+    static const struct daemon_role role = {.name = "server",
+                                            .start = server_start,
+                                            .stop = server_stop,
+                                            .end = server_end,
+                                            .on_member = server_on_member,
+                                            .reload = server_reload,
+                                            .on_credentials = server_on_credentials,
+                                            .read_metrics = server_read_metrics,
+                                            .tick = server_tick,
+                                            .tell_coordinate = server_tell_coordinate};
     struct server *server = calloc(1, sizeof(*server));
 
     if (server == NULL) {
@@ -315,7 +315,7 @@ int server_run(struct config *config)
         config_free(config);
         return 1;
     }
-    const int status = host_run(&server->host, &role, server, config);
+    const int status = daemon_run(&server->daemon, &role, server, config);
 
     free(server);
     return status;

@@ -17,7 +17,7 @@
 #include "server/rpc/rpc.h"
 
 struct server {
-    struct host host;
+    struct daemon daemon;
     struct store *store; /* the replica's */
     struct watch_table *watches;
     struct replica *replica;

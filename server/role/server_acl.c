@@ -31,10 +31,10 @@ void server_acl_refresh(struct server_acl *acl)
     struct caller caller;
 
     acl->dns_due_ms = 1; /* After a failure the next turn tries again. */
-    if (acl->host == NULL || store_read_begin(replica_store(acl->replica), &txn) != STORE_OK) {
+    if (acl->daemon == NULL || store_read_begin(replica_store(acl->replica), &txn) != STORE_OK) {
         return;
     }
-    const struct config *config = acl->host->config;
+    const struct config *config = acl->daemon->config;
     struct rights *rights =
         server_acl_resolve(config, &txn, acl_secret_for(&config->acl, ACL_USE_DNS), &caller);
 
@@ -60,7 +60,7 @@ static void acl_on_change(struct watch *watch)
     static_assert(offsetof(struct server_acl, watch) == 0, "the cast above");
     acl->watched = false;
     server_acl_refresh(acl);
-    agent_catalog_changed(acl->host->agent); /* What was blocked may pass now. */
+    agent_catalog_changed(acl->daemon->agent); /* What was blocked may pass now. */
 }
 
 /* --- the leader --- */
@@ -87,8 +87,8 @@ static void acl_on_initialized(void *context, enum replica_error error,
     if (acl->initialized) { /* Not before: a failure is tried again and again. */
         log_write(LOG_INFO, "agent.server", "initializing acls");
     }
-    if (acl->initialized && acl->host != NULL &&
-        acl->host->config->acl.tokens[ACL_USE_MANAGEMENT][0] != '\0') {
+    if (acl->initialized && acl->daemon != NULL &&
+        acl->daemon->config->acl.tokens[ACL_USE_MANAGEMENT][0] != '\0') {
         log_write(LOG_INFO, "agent.server", "Bootstrapped ACL master token from configuration");
     }
 }
@@ -102,7 +102,7 @@ static void acl_initialize(struct server_acl *acl)
     const struct acl_record token = {
         .kind = ACL_TOKEN,
         .id = slice_from_text(id),
-        .name = slice_from_text(acl->host->config->acl.tokens[ACL_USE_MANAGEMENT]),
+        .name = slice_from_text(acl->daemon->config->acl.tokens[ACL_USE_MANAGEMENT]),
         .description = SLICE_LITERAL("Master Token"),
         .created_ms = wall_now_ms()};
 
@@ -133,7 +133,7 @@ void server_acl_turn(struct server_acl *acl)
 {
     struct store_txn txn;
 
-    if (acl->host == NULL) {
+    if (acl->daemon == NULL) {
         return;
     }
     if (acl_is_expired(acl->dns_due_ms, wall_now_ms())) {
@@ -143,21 +143,21 @@ void server_acl_turn(struct server_acl *acl)
         acl->initialized = false;
     } else if (!acl->initialized && !acl->initializing) {
         acl_initialize(acl);
-    } else if (uv_now(acl->host->loop) >= acl->reap_due_ms &&
+    } else if (uv_now(acl->daemon->loop) >= acl->reap_due_ms &&
                store_read_begin(replica_store(acl->replica), &txn) == STORE_OK) {
-        acl->reap_due_ms = uv_now(acl->host->loop) + ACL_REAP_MS;
+        acl->reap_due_ms = uv_now(acl->daemon->loop) + ACL_REAP_MS;
         acl->reaped = 0;
         (void)acl_visit(&txn, ACL_TOKEN, acl_reap, acl); /* The next round tries again. */
         store_read_end(&txn);
     }
 }
 
-void server_acl_start(struct server_acl *acl, struct host *host, struct replica *replica,
+void server_acl_start(struct server_acl *acl, struct daemon *daemon, struct replica *replica,
                       struct watch_table *watches, struct dns_server *dns)
 {
-    if (host->config->acl.enabled) {
+    if (daemon->config->acl.enabled) {
         *acl = (struct server_acl){.watch.on_wake = acl_on_change,
-                                   .host = host,
+                                   .daemon = daemon,
                                    .replica = replica,
                                    .watches = watches,
                                    .dns = dns};
@@ -171,5 +171,5 @@ void server_acl_stop(struct server_acl *acl)
     if (acl->watched) {
         watch_remove(acl->watches, &acl->watch);
     }
-    acl->host = NULL;
+    acl->daemon = NULL;
 }

@@ -10,7 +10,7 @@
 /* Zeroed memory is one that has not started: all functions accept it. */
 struct server_acl {
     struct watch watch; /* of tokens, policies and roles */
-    struct host *host;
+    struct daemon *daemon;
     struct replica *replica;
     struct watch_table *watches;
     struct dns_server *dns; /* NULL: off */
@@ -22,7 +22,7 @@ struct server_acl {
 };
 
 /* No effect with ACLs off. All is borrowed; `acl` must not move until the replica has stopped. */
-void server_acl_start(struct server_acl *acl, struct host *host, struct replica *replica,
+void server_acl_start(struct server_acl *acl, struct daemon *daemon, struct replica *replica,
                       struct watch_table *watches, struct dns_server *dns);
 /* Does what is due: called several times a second, and when leadership changes. */
 void server_acl_turn(struct server_acl *acl);

@@ -103,10 +103,10 @@ static void server_agent_on_read(void *context, enum replica_error error,
     server_agent_end(fetch, failure);
 }
 
-static void server_agent_fetch(void *host, struct slice node, bool stale,
+static void server_agent_fetch(void *context, struct slice node, bool stale,
                                const struct agent_catalog_reader *reader)
 {
-    const struct server_agent *way = host;
+    const struct server_agent *way = context;
     struct server_agent_fetch *fetch = calloc(1, sizeof(*fetch));
 
     if (fetch == NULL) {
@@ -173,37 +173,37 @@ static void server_agent_send(const struct server_agent *way, struct slice token
 }
 
 /* Without memory the encoding is cut short: the replica refuses it. */
-static void server_agent_register(void *host, struct slice token,
+static void server_agent_register(void *owner, struct slice token,
                                   const struct catalog_registration *registration,
                                   agent_catalog_done done, void *context)
 {
     struct buffer command = {0};
 
     command_encode_register(&command, registration);
-    server_agent_send(host, token, buffer_slice(&command), done, context);
+    server_agent_send(owner, token, buffer_slice(&command), done, context);
     buffer_deinit(&command);
 }
 
-static void server_agent_deregister(void *host, struct slice token, struct slice node,
+static void server_agent_deregister(void *owner, struct slice token, struct slice node,
                                     struct slice service_id, struct slice check_id,
                                     agent_catalog_done done, void *context)
 {
     struct buffer command = {0};
 
     command_encode_deregister(&command, node, service_id, check_id);
-    server_agent_send(host, token, buffer_slice(&command), done, context);
+    server_agent_send(owner, token, buffer_slice(&command), done, context);
     buffer_deinit(&command);
 }
 
-static const char *server_agent_strerror(void *host, int error)
+static const char *server_agent_strerror(void *context, int error)
 {
-    (void)host;
+    (void)context;
     return replica_strerror((enum replica_error)error);
 }
 
 struct agent_catalog server_agent_catalog(struct server_agent *way)
 {
-    return (struct agent_catalog){.host = way,
+    return (struct agent_catalog){.context = way,
                                   .fetch = server_agent_fetch,
                                   .send_register = server_agent_register,
                                   .send_deregister = server_agent_deregister,

@@ -25,7 +25,7 @@ static void dns_on_read(void *context, enum replica_error error,
 
     (void)freshness; /* A default read that succeeds shows the leader's state. */
     dns->reading = false;
-    host_dns_confirmed(dns->dns, error == REPLICA_OK);
+    daemon_dns_confirmed(dns->dns, error == REPLICA_OK);
 }
 
 static void dns_confirm(void *context)
@@ -36,18 +36,18 @@ static void dns_confirm(void *context)
     replica_read(dns->replica, &dns->read, REPLICA_DEFAULT, dns_on_read, dns);
 }
 
-int server_dns_start(struct host *host, struct replica *replica, struct server_dns *out,
+int server_dns_start(struct daemon *daemon, struct replica *replica, struct server_dns *out,
                      struct errmsg *err)
 {
-    const struct host_dns_source source = {.store = replica_store(replica),
-                                           .absent = !replica_has_state(replica),
-                                           .tick_ms = FRESH_MS,
-                                           .context = out,
-                                           .tick = dns_tick,
-                                           .confirm = dns_confirm};
+    const struct daemon_dns_source source = {.store = replica_store(replica),
+                                             .absent = !replica_has_state(replica),
+                                             .tick_ms = FRESH_MS,
+                                             .context = out,
+                                             .tick = dns_tick,
+                                             .confirm = dns_confirm};
 
     out->replica = replica;
-    return host_dns_start(host, &source, &out->dns, err);
+    return daemon_dns_start(daemon, &source, &out->dns, err);
 }
 
 void server_dns_stop(struct server_dns *dns)
@@ -56,6 +56,6 @@ void server_dns_stop(struct server_dns *dns)
         replica_read_cancel(dns->replica, &dns->read);
         dns->reading = false;
     }
-    host_dns_stop(dns->dns);
+    daemon_dns_stop(dns->dns);
     dns->dns = NULL;
 }

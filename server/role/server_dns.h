@@ -7,14 +7,14 @@
 #include "server/replica/replica.h"
 
 struct server_dns {
-    struct host_dns *dns; /* NULL: off */
+    struct daemon_dns *dns; /* NULL: off */
     struct replica *replica;
     struct replica_read read; /* the confirmation under way */
     bool reading;
 };
 
 /* `out` must not move until server_dns_stop, which is called after a failure, too. */
-int server_dns_start(struct host *host, struct replica *replica, struct server_dns *out,
+int server_dns_start(struct daemon *daemon, struct replica *replica, struct server_dns *out,
                      struct errmsg *err);
 /* No effect on what did not start. */
 void server_dns_stop(struct server_dns *dns);

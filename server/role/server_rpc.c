@@ -18,7 +18,7 @@ enum {
 
 static void rpc_count_rivals(struct server *server)
 {
-    const struct membership *membership = server->host.membership;
+    const struct membership *membership = server->daemon.membership;
     const struct member *rival = NULL;
 
     server->rivals.gone_ms = 0;
@@ -49,7 +49,7 @@ static void rpc_count_rivals(struct server *server)
 
 static bool rpc_has_fresh_copy(const struct server *server)
 {
-    const uint64_t now_ms = uv_now(server->host.loop);
+    const uint64_t now_ms = uv_now(server->daemon.loop);
     struct store_txn txn;
     uint64_t offset = 0;
 
@@ -62,12 +62,12 @@ static bool rpc_has_fresh_copy(const struct server *server)
     return offset > 0;
 }
 
-static enum rpc_service rpc_service(void *host)
+static enum rpc_service rpc_service(void *context)
 {
-    struct server *server = host;
+    struct server *server = context;
     struct replica_freshness freshness;
 
-    if (server->host.stopping) {
+    if (server->daemon.stopping) {
         return RPC_SERVES_NO_MORE;
     }
     if (!server->rivals.counted) {
@@ -87,9 +87,9 @@ static enum rpc_service rpc_service(void *host)
                                                         : RPC_SERVES_ALL;
 }
 
-static void rpc_freshness(void *host, struct replica_freshness *out)
+static void rpc_freshness(void *context, struct replica_freshness *out)
 {
-    const struct server *server = host;
+    const struct server *server = context;
 
     replica_freshness(server->replica, out);
 }
@@ -97,32 +97,32 @@ static void rpc_freshness(void *host, struct replica_freshness *out)
 static void rpc_take(struct server *server, struct stream *stream,
                      const struct http_dialect *dialect)
 {
-    if (server->host.http != NULL) {
-        http_server_take(server->host.http, stream, dialect, &server->rpc);
+    if (server->daemon.http != NULL) {
+        http_server_take(server->daemon.http, stream, dialect, &server->rpc);
     }
 }
 
-static void rpc_take_calls(void *host, struct stream *stream)
+static void rpc_take_calls(void *context, struct stream *stream)
 {
-    rpc_take(host, stream, &rpc_calls);
+    rpc_take(context, stream, &rpc_calls);
 }
 
-static void rpc_take_yamux(void *host, struct stream *stream)
+static void rpc_take_yamux(void *context, struct stream *stream)
 {
-    rpc_take(host, stream, &rpc_yamux);
+    rpc_take(context, stream, &rpc_yamux);
 }
 
-static void rpc_take_snapshot(void *host, struct stream *stream)
+static void rpc_take_snapshot(void *context, struct stream *stream)
 {
-    rpc_take(host, stream, &rpc_snapshots);
+    rpc_take(context, stream, &rpc_snapshots);
 }
 
 void server_rpc_start(struct server *server)
 {
     struct port *port = replica_port(server->replica);
 
-    server->rpc = (struct rpc){.datacenter = server->host.config->datacenter,
-                               .host = server,
+    server->rpc = (struct rpc){.datacenter = server->daemon.config->datacenter,
+                               .context = server,
                                .service = rpc_service,
                                .freshness = rpc_freshness};
     port_serve(port, PORT_BYTE_CALLS, rpc_take_calls, server);

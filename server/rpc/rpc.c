@@ -91,7 +91,7 @@ static bool call_admit(const struct rpc *rpc, struct call *call, struct slice bo
     const enum rpc_service needed = local                                  ? RPC_SERVES_STATUS
                                     : pack_number(body, "AllowStale") != 0 ? RPC_SERVES_STALE
                                                                            : RPC_SERVES_ALL;
-    const enum rpc_service service = rpc->service(rpc->host);
+    const enum rpc_service service = rpc->service(rpc->context);
 
     if (service < needed) {
         buffer_append_text(&call->error, replica_strerror(REPLICA_ENOLEADER));
@@ -186,7 +186,7 @@ static void put_query_meta(const struct rpc *rpc, uint64_t index, size_t more, s
     msgpack_packer packer = pack_into(out);
     struct replica_freshness freshness;
 
-    rpc->freshness(rpc->host, &freshness);
+    rpc->freshness(rpc->context, &freshness);
     msgpack_pack_map(&packer, 3 + more);
     pack_put_text(out, "Index");
     msgpack_pack_uint64(&packer, index > 0 ? index : 1);

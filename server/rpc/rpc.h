@@ -31,9 +31,9 @@ enum rpc_service {
 /* The context for the protocol adapters below. The caller owns its memory. */
 struct rpc {
     const char *datacenter;
-    void *host;
-    enum rpc_service (*service)(void *host);
-    void (*freshness)(void *host, struct replica_freshness *out);
+    void *context;
+    enum rpc_service (*service)(void *context);
+    void (*freshness)(void *context, struct replica_freshness *out);
     size_t held_bytes; /* private to rpc.c; must start at 0 */
 };
 

@@ -104,11 +104,11 @@ static int scratch_open(struct scratch *scratch, const char *folder, struct errm
     return snapshot_dir_open(scratch->path, &scratch->dir, err);
 }
 
-static int scratch_remove_file(void *host, const char *name, struct errmsg *err)
+static int scratch_remove_file(void *context, const char *name, struct errmsg *err)
 {
     const bool self = strcmp(name, ".") == 0 || strcmp(name, "..") == 0;
 
-    return self ? SNAPSHOT_OK : snapshot_dir_remove(host, name, err);
+    return self ? SNAPSHOT_OK : snapshot_dir_remove(context, name, err);
 }
 
 /* Unlinks the scratch files and removes their directory. Open files stay readable. */

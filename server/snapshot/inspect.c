@@ -16,9 +16,9 @@ struct snapshot_inspect_files {
 };
 
 /* Adds a complete snapshot file to the list, which is sorted by term and index, newest first. */
-static int inspect_collect(void *host, const char *name, struct errmsg *err)
+static int inspect_collect(void *context, const char *name, struct errmsg *err)
 {
-    struct snapshot_inspect_files *files = host;
+    struct snapshot_inspect_files *files = context;
     struct snapshot_meta meta;
     size_t at = files->count;
 

@@ -32,7 +32,7 @@ static int snapshot_dir_make(struct snapshot_dir *dir, struct errmsg *err)
     char *parent;
 
     assert(dir->path != NULL);
-    const int made = dir->ops->dir_make(dir->ops->host, dir->path);
+    const int made = dir->ops->dir_make(dir->ops->context, dir->path);
     if (made != 0) {
         return made == -EEXIST ? SNAPSHOT_OK
                                : errmsg_set(err, SNAPSHOT_EIO, "%s: cannot create: %s", dir->path,
@@ -42,7 +42,7 @@ static int snapshot_dir_make(struct snapshot_dir *dir, struct errmsg *err)
         return errmsg_set(err, SNAPSHOT_ENOMEM, "out of memory");
     }
     const int fd = open(parent, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    const int error = fd < 0 ? -errno : dir->ops->dir_sync(dir->ops->host, fd);
+    const int error = fd < 0 ? -errno : dir->ops->dir_sync(dir->ops->context, fd);
     free(parent);
     if (fd >= 0) {
         (void)close(fd); /* The descriptor was only used for the sync. */
@@ -71,7 +71,7 @@ static int snapshot_dir_new(const char *path, const struct snapshot_ops *ops, bo
         rc = snapshot_dir_make(dir, err);
     }
     if (rc == SNAPSHOT_OK) {
-        dir->fd = dir->ops->dir_open(dir->ops->host, path);
+        dir->fd = dir->ops->dir_open(dir->ops->context, path);
         if (dir->fd < 0) {
             rc = errmsg_set(err, dir->fd == -ENOENT ? SNAPSHOT_ENOTFOUND : SNAPSHOT_EIO,
                             "%s: cannot open: %s", path, strerror(-dir->fd));
@@ -80,7 +80,7 @@ static int snapshot_dir_new(const char *path, const struct snapshot_ops *ops, bo
     if (rc == SNAPSHOT_OK && make) {
         /* A previous process may have exited between renaming a snapshot and syncing the directory.
          * Sync now, so that every file found from here on is durable. */
-        const int error = dir->ops->dir_sync(dir->ops->host, dir->fd);
+        const int error = dir->ops->dir_sync(dir->ops->context, dir->fd);
         if (error != 0) {
             rc = snapshot_error_errno(err, error, dir, ".", "cannot sync the directory");
         }
@@ -115,7 +115,7 @@ void snapshot_dir_close(struct snapshot_dir *dir)
         return;
     }
     if (dir->fd >= 0) {
-        dir->ops->close(dir->ops->host, dir->fd);
+        dir->ops->close(dir->ops->context, dir->fd);
     }
     free(dir->path);
     free(dir);
@@ -194,8 +194,8 @@ enum snapshot_name_kind snapshot_name_parse(const char *name, struct snapshot_me
 /* --- File operations --- */
 
 struct snapshot_visit {
-    int (*visit)(void *host, const char *name, struct errmsg *err);
-    void *host;
+    int (*visit)(void *context, const char *name, struct errmsg *err);
+    void *context;
     struct errmsg *err;
     int rc;
 };
@@ -204,16 +204,16 @@ static int snapshot_dir_on_name(void *context, const char *name)
 {
     struct snapshot_visit *visit = context;
 
-    visit->rc = visit->visit(visit->host, name, visit->err);
+    visit->rc = visit->visit(visit->context, name, visit->err);
     return visit->rc != SNAPSHOT_OK ? 1 : 0;
 }
 
 int snapshot_dir_visit(struct snapshot_dir *dir,
-                       int (*visit)(void *host, const char *name, struct errmsg *err), void *host,
-                       struct errmsg *err)
+                       int (*visit)(void *context, const char *name, struct errmsg *err),
+                       void *context, struct errmsg *err)
 {
-    struct snapshot_visit state = {.visit = visit, .host = host, .err = err};
-    const int error = dir->ops->dir_list(dir->ops->host, dir->fd, snapshot_dir_on_name, &state);
+    struct snapshot_visit state = {.visit = visit, .context = context, .err = err};
+    const int error = dir->ops->dir_list(dir->ops->context, dir->fd, snapshot_dir_on_name, &state);
 
     return error < 0
                ? errmsg_set(err, SNAPSHOT_EIO, "%s: cannot list: %s", dir->path, strerror(-error))
@@ -222,7 +222,7 @@ int snapshot_dir_visit(struct snapshot_dir *dir,
 
 int snapshot_dir_remove(struct snapshot_dir *dir, const char *name, struct errmsg *err)
 {
-    const int error = dir->ops->unlink(dir->ops->host, dir->fd, name);
+    const int error = dir->ops->unlink(dir->ops->context, dir->fd, name);
 
     return error == 0 || error == -ENOENT ? SNAPSHOT_OK
                                           : snapshot_error_errno(err, error, dir, name, "remove");
@@ -231,12 +231,12 @@ int snapshot_dir_remove(struct snapshot_dir *dir, const char *name, struct errms
 int snapshot_dir_publish(struct snapshot_dir *dir, const char *from, const char *to,
                          struct errmsg *err)
 {
-    int error = dir->ops->rename(dir->ops->host, dir->fd, from, to);
+    int error = dir->ops->rename(dir->ops->context, dir->fd, from, to);
 
     if (error != 0) {
         return snapshot_error_errno(err, error, dir, from, "rename");
     }
-    error = dir->ops->dir_sync(dir->ops->host, dir->fd);
+    error = dir->ops->dir_sync(dir->ops->context, dir->fd);
     return error == 0 ? SNAPSHOT_OK
                       : snapshot_error_errno(err, error, dir, to, "cannot sync the directory");
 }
@@ -255,9 +255,9 @@ struct snapshot_listing {
     size_t count;
 };
 
-static int snapshot_list_visit(void *host, const char *name, struct errmsg *err)
+static int snapshot_list_visit(void *context, const char *name, struct errmsg *err)
 {
-    struct snapshot_listing *listing = host;
+    struct snapshot_listing *listing = context;
     struct snapshot_reader reader;
     struct snapshot_meta meta;
     struct errmsg reason = {""};
@@ -321,9 +321,9 @@ int snapshot_latest(struct snapshot_dir *dir, struct snapshot_meta *out, struct 
 
 /* --- Pruning --- */
 
-static int snapshot_prune_visit(void *host, const char *name, struct errmsg *err)
+static int snapshot_prune_visit(void *context, const char *name, struct errmsg *err)
 {
-    struct snapshot_dir *dir = host;
+    struct snapshot_dir *dir = context;
     struct snapshot_meta meta;
 
     return snapshot_name_parse(name, &meta) == SNAPSHOT_NAME_NEW

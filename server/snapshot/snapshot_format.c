@@ -159,23 +159,23 @@ int snapshot_trailer_decode(const struct crc32c *crc32c, struct slice bytes, uin
 
 /* --- System calls --- */
 
-static int snapshot_ops_dir_make(void *host, const char *path)
+static int snapshot_ops_dir_make(void *context, const char *path)
 {
-    (void)host;
+    (void)context;
     return mkdir(path, 0700) != 0 ? -errno : 0;
 }
 
-static int snapshot_ops_dir_open(void *host, const char *path)
+static int snapshot_ops_dir_open(void *context, const char *path)
 {
-    (void)host;
+    (void)context;
     const int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     return fd < 0 ? -errno : fd;
 }
 
-static int snapshot_ops_dir_list(void *host, int dir_fd,
+static int snapshot_ops_dir_list(void *owner, int dir_fd,
                                  int (*on_name)(void *context, const char *name), void *context)
 {
-    (void)host;
+    (void)owner;
     const int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *handle = fd < 0 ? NULL : fdopendir(fd);
     int rc = 0;
@@ -200,7 +200,8 @@ static int snapshot_ops_dir_list(void *host, int dir_fd,
     return rc;
 }
 
-static int snapshot_ops_open(void *host, int dir_fd, const char *name, enum snapshot_open_mode mode)
+static int snapshot_ops_open(void *context, int dir_fd, const char *name,
+                             enum snapshot_open_mode mode)
 {
     static const int flags[] = {
         /* O_NONBLOCK prevents a hang if the name turns out to be a FIFO. */
@@ -208,16 +209,16 @@ static int snapshot_ops_open(void *host, int dir_fd, const char *name, enum snap
         [SNAPSHOT_OPEN_NEW] = O_RDWR | O_CREAT | O_TRUNC,
         [SNAPSHOT_OPEN_RESUME] = O_RDWR | O_CREAT,
     };
-    (void)host;
+    (void)context;
     const int fd = openat(dir_fd, name, flags[mode] | O_CLOEXEC, 0600);
     return fd < 0 ? -errno : fd;
 }
 
-static int snapshot_ops_size(void *host, int fd, uint64_t *bytes)
+static int snapshot_ops_size(void *context, int fd, uint64_t *bytes)
 {
     struct stat status;
 
-    (void)host;
+    (void)context;
     if (fstat(fd, &status) != 0) {
         return -errno;
     }
@@ -225,53 +226,53 @@ static int snapshot_ops_size(void *host, int fd, uint64_t *bytes)
     return S_ISREG(status.st_mode) ? 0 : -EINVAL;
 }
 
-static ssize_t snapshot_ops_pread(void *host, int fd, void *out, size_t size, uint64_t offset)
+static ssize_t snapshot_ops_pread(void *context, int fd, void *out, size_t size, uint64_t offset)
 {
-    (void)host;
+    (void)context;
     const ssize_t got = pread(fd, out, size, (off_t)offset);
     return got < 0 ? -errno : got;
 }
 
 /* Preallocates disk space. If the file system does not support that, a full disk is detected later,
  * by a write. */
-static int snapshot_ops_reserve(void *host, int fd, uint64_t bytes)
+static int snapshot_ops_reserve(void *context, int fd, uint64_t bytes)
 {
-    (void)host;
+    (void)context;
     return fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, (off_t)bytes) != 0 && errno != EOPNOTSUPP &&
                    errno != EINTR
                ? -errno
                : 0;
 }
 
-static void snapshot_ops_close(void *host, int fd)
+static void snapshot_ops_close(void *context, int fd)
 {
-    (void)host;
+    (void)context;
     (void)close(fd); /* Data that must be durable has already been synced. */
 }
 
-static ssize_t snapshot_ops_pwrite(void *host, int fd, const void *data, size_t size,
+static ssize_t snapshot_ops_pwrite(void *context, int fd, const void *data, size_t size,
                                    uint64_t offset)
 {
-    (void)host;
+    (void)context;
     const ssize_t written = pwrite(fd, data, size, (off_t)offset);
     return written < 0 ? -errno : written;
 }
 
-static int snapshot_ops_fsync(void *host, int fd)
+static int snapshot_ops_fsync(void *context, int fd)
 {
-    (void)host;
+    (void)context;
     return fsync(fd) != 0 ? -errno : 0; /* Never retry: a failed fsync may have dropped the data. */
 }
 
-static int snapshot_ops_rename(void *host, int dir_fd, const char *from, const char *to)
+static int snapshot_ops_rename(void *context, int dir_fd, const char *from, const char *to)
 {
-    (void)host;
+    (void)context;
     return renameat(dir_fd, from, dir_fd, to) != 0 ? -errno : 0;
 }
 
-static int snapshot_ops_unlink(void *host, int dir_fd, const char *name)
+static int snapshot_ops_unlink(void *context, int dir_fd, const char *name)
 {
-    (void)host;
+    (void)context;
     return unlinkat(dir_fd, name, 0) != 0 ? -errno : 0;
 }
 
@@ -297,7 +298,7 @@ int snapshot_write_all(const struct snapshot_ops *ops, int fd, const void *data,
     const char *at = data;
 
     while (size > 0) {
-        const ssize_t written = ops->pwrite(ops->host, fd, at, size, offset);
+        const ssize_t written = ops->pwrite(ops->context, fd, at, size, offset);
         if (written == -EINTR) {
             continue;
         }

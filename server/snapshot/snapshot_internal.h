@@ -63,25 +63,25 @@ enum snapshot_open_mode {
 };
 
 struct snapshot_ops {
-    void *host;
-    int (*dir_make)(void *host, const char *path); /* returns -EEXIST if it exists */
-    int (*dir_open)(void *host, const char *path);
+    void *context;
+    int (*dir_make)(void *context, const char *path); /* returns -EEXIST if it exists */
+    int (*dir_open)(void *context, const char *path);
     /* Calls `on_name` for each directory entry. Stops at the first nonzero result and returns
      * it. */
-    int (*dir_list)(void *host, int dir_fd, int (*on_name)(void *context, const char *name),
+    int (*dir_list)(void *owner, int dir_fd, int (*on_name)(void *context, const char *name),
                     void *context);
-    int (*open)(void *host, int dir_fd, const char *name, enum snapshot_open_mode mode);
+    int (*open)(void *context, int dir_fd, const char *name, enum snapshot_open_mode mode);
     /* Returns -EINVAL if `fd` is not a regular file. */
-    int (*size)(void *host, int fd, uint64_t *bytes);
-    ssize_t (*pread)(void *host, int fd, void *out, size_t size, uint64_t offset);
+    int (*size)(void *context, int fd, uint64_t *bytes);
+    ssize_t (*pread)(void *context, int fd, void *out, size_t size, uint64_t offset);
     /* Preallocates `bytes` of disk space without changing the file size. */
-    int (*reserve)(void *host, int fd, uint64_t bytes);
-    void (*close)(void *host, int fd);
-    ssize_t (*pwrite)(void *host, int fd, const void *data, size_t size, uint64_t offset);
-    int (*fsync)(void *host, int fd);
-    int (*dir_sync)(void *host, int dir_fd);
-    int (*rename)(void *host, int dir_fd, const char *from, const char *to);
-    int (*unlink)(void *host, int dir_fd, const char *name);
+    int (*reserve)(void *context, int fd, uint64_t bytes);
+    void (*close)(void *context, int fd);
+    ssize_t (*pwrite)(void *context, int fd, const void *data, size_t size, uint64_t offset);
+    int (*fsync)(void *context, int fd);
+    int (*dir_sync)(void *context, int dir_fd);
+    int (*rename)(void *context, int dir_fd, const char *from, const char *to);
+    int (*unlink)(void *context, int dir_fd, const char *name);
 };
 extern const struct snapshot_ops snapshot_ops_default;
 /* Writes all `size` bytes at `offset`. Returns 0 or a negative errno. */
@@ -117,8 +117,8 @@ enum snapshot_name_kind snapshot_name_parse(const char *name, struct snapshot_me
 
 /* Calls `visit` for each directory entry. Stops at the first nonzero result and returns it. */
 int snapshot_dir_visit(struct snapshot_dir *dir,
-                       int (*visit)(void *host, const char *name, struct errmsg *err), void *host,
-                       struct errmsg *err);
+                       int (*visit)(void *context, const char *name, struct errmsg *err),
+                       void *context, struct errmsg *err);
 int snapshot_dir_remove(struct snapshot_dir *dir, const char *name, struct errmsg *err);
 /* Renames a synced file to its final name and syncs the directory. */
 int snapshot_dir_publish(struct snapshot_dir *dir, const char *from, const char *to,

@@ -26,7 +26,7 @@ static int snapshot_reader_bytes(const struct snapshot_reader *reader, uint64_t 
 
     while (done < size) {
         const ssize_t got =
-            ops->pread(ops->host, reader->fd, out + done, size - done, offset + done);
+            ops->pread(ops->context, reader->fd, out + done, size - done, offset + done);
         if (got == -EINTR) {
             continue;
         }
@@ -157,13 +157,13 @@ int snapshot_reader_open(struct snapshot_reader *reader, struct snapshot_dir *di
     *reader = (struct snapshot_reader){.dir = dir, .task = task, .err = err};
     assert(strlen(name) < sizeof(reader->name));
     memcpy(reader->name, name, strlen(name) + 1);
-    reader->fd = ops->open(ops->host, dir->fd, name, SNAPSHOT_OPEN_READ);
+    reader->fd = ops->open(ops->context, dir->fd, name, SNAPSHOT_OPEN_READ);
     if (reader->fd < 0) {
         return errmsg_set(err, reader->fd == -ENOENT ? SNAPSHOT_ENOTFOUND : SNAPSHOT_EIO,
                           "%s/%s: open: %s", dir->path, name, strerror(-reader->fd));
     }
     int rc = SNAPSHOT_OK;
-    const int error = ops->size(ops->host, reader->fd, &bytes);
+    const int error = ops->size(ops->context, reader->fd, &bytes);
     if (error == -EINVAL || (error == 0 && bytes > SNAPSHOT_FILE_BYTES_MAX)) {
         rc =
             snapshot_reader_corrupt(reader, 0, "not a regular file, or too large to be a snapshot");
@@ -185,7 +185,7 @@ int snapshot_reader_open(struct snapshot_reader *reader, struct snapshot_dir *di
 void snapshot_reader_close(struct snapshot_reader *reader)
 {
     if (reader->fd >= 0) {
-        reader->dir->ops->close(reader->dir->ops->host, reader->fd);
+        reader->dir->ops->close(reader->dir->ops->context, reader->fd);
         reader->fd = -1;
     }
     buffer_deinit(&reader->block);

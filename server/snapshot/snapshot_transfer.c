@@ -48,7 +48,7 @@ int snapshot_file_read(const struct snapshot_file *file, uint64_t offset, void *
     }
     while (done < size) {
         const ssize_t count =
-            ops->pread(ops->host, file->fd, bytes + done, size - done, offset + done);
+            ops->pread(ops->context, file->fd, bytes + done, size - done, offset + done);
         if (count == -EINTR) {
             continue;
         }
@@ -70,7 +70,7 @@ int snapshot_file_read(const struct snapshot_file *file, uint64_t offset, void *
 void snapshot_file_close(struct snapshot_file *file)
 {
     if (file->fd >= 0) {
-        file->dir->ops->close(file->dir->ops->host, file->fd);
+        file->dir->ops->close(file->dir->ops->context, file->fd);
         file->fd = -1;
     }
 }
@@ -90,9 +90,9 @@ struct snapshot_forget {
     const char *except; /* the name of a file to keep, or NULL */
 };
 
-static int snapshot_forget_visit(void *host, const char *name, struct errmsg *err)
+static int snapshot_forget_visit(void *context, const char *name, struct errmsg *err)
 {
-    const struct snapshot_forget *forget = host;
+    const struct snapshot_forget *forget = context;
     struct snapshot_meta meta;
 
     if (snapshot_name_parse(name, &meta) != SNAPSHOT_NAME_PARTIAL ||
@@ -117,24 +117,24 @@ static int snapshot_receive_open(struct snapshot_receive *receive, struct errmsg
     const struct snapshot_ops *ops = dir->ops;
     int error;
 
-    receive->fd = ops->open(ops->host, dir->fd, receive->name, SNAPSHOT_OPEN_RESUME);
+    receive->fd = ops->open(ops->context, dir->fd, receive->name, SNAPSHOT_OPEN_RESUME);
     if (receive->fd < 0) {
         return snapshot_error_errno(err, receive->fd, dir, receive->name, "create");
     }
-    error = ops->size(ops->host, receive->fd, &receive->offset);
+    error = ops->size(ops->context, receive->fd, &receive->offset);
     if (error != 0) {
         return snapshot_error_errno(err, error, dir, receive->name, "stat");
     }
     if (receive->offset > receive->offer.bytes) {
-        ops->close(ops->host, receive->fd);
+        ops->close(ops->context, receive->fd);
         receive->offset = 0;
-        receive->fd = ops->open(ops->host, dir->fd, receive->name, SNAPSHOT_OPEN_NEW);
+        receive->fd = ops->open(ops->context, dir->fd, receive->name, SNAPSHOT_OPEN_NEW);
         if (receive->fd < 0) {
             return snapshot_error_errno(err, receive->fd, dir, receive->name, "truncate");
         }
     }
     /* Preallocation must not change the file size, which records how much has been received. */
-    error = ops->reserve(ops->host, receive->fd, receive->offer.bytes);
+    error = ops->reserve(ops->context, receive->fd, receive->offer.bytes);
     return error == 0
                ? SNAPSHOT_OK
                : snapshot_error_errno(err, error, dir, receive->name, "cannot reserve disk space");
@@ -183,7 +183,7 @@ void snapshot_receive_free(struct snapshot_receive *receive)
     }
     if (receive->fd >= 0) {
         /* A finished file has been synced, and a partial file is verified when it is finished. */
-        receive->dir->ops->close(receive->dir->ops->host, receive->fd);
+        receive->dir->ops->close(receive->dir->ops->context, receive->fd);
     }
     free(receive);
 }
@@ -266,7 +266,7 @@ int snapshot_receive_finish(struct snapshot_receive *receive, struct snapshot_me
                           receive->name, receive->offset, receive->offer.bytes);
     }
     /* Sync before verifying, so that the verified data is the data on disk. */
-    const int error = dir->ops->fsync(dir->ops->host, receive->fd);
+    const int error = dir->ops->fsync(dir->ops->context, receive->fd);
     if (error != 0) {
         /* After a failed sync the file's content on disk is unknown, so start over. */
         (void)snapshot_dir_remove(dir, receive->name, &ignored);

@@ -81,7 +81,7 @@ void snapshot_writer_free(struct snapshot_writer *writer)
         return;
     }
     if (writer->fd >= 0) {
-        writer->dir->ops->close(writer->dir->ops->host, writer->fd);
+        writer->dir->ops->close(writer->dir->ops->context, writer->fd);
     }
     buffer_deinit(&writer->block);
     store_read_end(&writer->txn);
@@ -137,7 +137,7 @@ static int snapshot_writer_put(struct snapshot_writer *writer, const struct buff
     writer->offset += bytes->size;
     if (writer->offset - writer->synced >= SNAPSHOT_SYNC_BYTES) {
         writer->synced = writer->offset;
-        error = ops->fsync(ops->host, writer->fd);
+        error = ops->fsync(ops->context, writer->fd);
         if (error != 0) {
             return snapshot_error_errno(writer->err, error, writer->dir, writer->name, "sync");
         }
@@ -241,13 +241,13 @@ int snapshot_writer_run(struct snapshot_writer *writer, struct snapshot_task *ta
     writer->start_ms = snapshot_now_ms();
     snapshot_name(&writer->meta, SNAPSHOT_NAME_NEW, writer->name);
     snapshot_name(&writer->meta, SNAPSHOT_NAME_WHOLE, final_name);
-    writer->fd = dir->ops->open(dir->ops->host, dir->fd, writer->name, SNAPSHOT_OPEN_NEW);
+    writer->fd = dir->ops->open(dir->ops->context, dir->fd, writer->name, SNAPSHOT_OPEN_NEW);
     if (writer->fd < 0) {
         return snapshot_error_errno(err, writer->fd, dir, writer->name, "create");
     }
     int rc = snapshot_writer_content(writer);
     if (rc == SNAPSHOT_OK) {
-        const int error = dir->ops->fsync(dir->ops->host, writer->fd);
+        const int error = dir->ops->fsync(dir->ops->context, writer->fd);
         if (error != 0) {
             rc = snapshot_error_errno(err, error, dir, writer->name, "sync");
         }

@@ -105,7 +105,7 @@ static int apply_refused(struct apply *apply)
 static void observe_ended(struct apply *apply, const struct uuid *id, struct slice cause)
 {
     if (apply->observer != NULL && apply->observer->session_ended != NULL) {
-        apply->observer->session_ended(apply->observer->host, id, cause);
+        apply->observer->session_ended(apply->observer->context, id, cause);
     }
     if (apply->observer != NULL && apply->observer->session_mourned != NULL) {
         const struct slice all = buffer_slice(apply->stamp.obituaries);
@@ -205,7 +205,7 @@ static int apply_session_create(struct apply *apply, const struct command *comma
     if (rc != 0) {
         return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
     }
-    apply->observer->session_created(apply->observer->host, &created);
+    apply->observer->session_created(apply->observer->context, &created);
     return 0;
 }
 

@@ -179,9 +179,9 @@ struct command_obituary {
 
 /* What the process, not the state, must do after an apply: TTL timers and log lines. */
 struct command_observer {
-    void *host;
-    void (*session_created)(void *host, const struct session *session);
-    void (*session_ended)(void *host, const struct uuid *id, struct slice cause);
+    void *context;
+    void (*session_created)(void *context, const struct session *session);
+    void (*session_ended)(void *context, const struct uuid *id, struct slice cause);
     void (*session_mourned)(const struct uuid *id,
                             const struct command_obituary *obituary); /* may be NULL */
     /* Answers of transactions are appended here; NULL: nobody waits for them. */

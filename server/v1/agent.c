@@ -196,7 +196,7 @@ static void agent_put_self_role(struct buffer *out, const struct v1 *v1)
     } else {
         json_member_quoted(out, "known_servers", agent_known_servers(v1->membership));
         json_member_text(out, "server", "false");
-        const char *name = v1->server_name(v1->host);
+        const char *name = v1->server_name(v1->context);
 
         json_member_text(out, "server_in_use", name == NULL ? "" : name);
     }
@@ -348,7 +348,7 @@ static void agent_leave(struct http_request *request)
     const struct v1 *v1 = v1_of(request);
 
     http_reply_empty(request, 200);
-    v1->leave(v1->host);
+    v1->leave(v1->context);
 }
 
 static void agent_reload_config(struct http_request *request)
@@ -356,7 +356,7 @@ static void agent_reload_config(struct http_request *request)
     const struct v1 *v1 = v1_of(request);
     struct errmsg err = {""};
 
-    if (v1->reload(v1->host, &err) == 0) {
+    if (v1->reload(v1->context, &err) == 0) {
         http_reply_empty(request, 200);
     } else {
         http_reply_error(request, 500, "%s", err.text);
@@ -401,7 +401,7 @@ static void agent_token(struct http_request *request)
         http_reply_error(request, 400,
                          "A token must have at most %d bytes and no control characters",
                          ACL_SECRET_BYTES_MAX);
-    } else if (v1->set_token(v1->host, use, secret, &err) != 0) {
+    } else if (v1->set_token(v1->context, use, secret, &err) != 0) {
         http_reply_failure(request, 0, err.text);
     } else {
         http_reply_empty(request, 200);

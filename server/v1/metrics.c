@@ -15,7 +15,7 @@ void v1_agent_metrics(struct http_request *request)
                          "Prometheus is not enabled since its retention time is not positive");
         return;
     }
-    v1->read_metrics(v1->host);
+    v1->read_metrics(v1->context);
     if (prometheus) {
         metrics_put_prometheus(v1->metrics, &body);
         http_reply(request, 200, "text/plain; version=0.0.4; charset=utf-8", buffer_slice(&body));

@@ -50,16 +50,17 @@ struct v1 {
     struct http_route ui[2]; /* `ui` and `tables` are storage for v1_routes_with_ui. */
     const struct http_route *tables[24];
 
-    void *host;                                    /* the first argument of the callbacks below */
-    int (*reload)(void *host, struct errmsg *err); /* Reloads the configuration, like SIGHUP. */
+    void *context; /* the first argument of the callbacks below */
+    int (*reload)(void *context, struct errmsg *err); /* Reloads the configuration, like SIGHUP. */
     /* Changes one of this agent's tokens. `secret` has passed acl_secret_valid. */
-    int (*set_token)(void *host, enum acl_use use, struct slice secret, struct errmsg *err);
+    int (*set_token)(void *context, enum acl_use use, struct slice secret, struct errmsg *err);
     /* Makes this agent leave the cluster and stop, unless it is already stopping. */
-    void (*leave)(void *host);
-    void (*read_metrics)(void *host); /* Refreshes the gauges that are polled from other modules. */
+    void (*leave)(void *context);
+    void (*read_metrics)(
+        void *context); /* Refreshes the gauges that are polled from other modules. */
     /* On a client agent, returns the name of the server that requests are forwarded to, or NULL if
      * there is none. */
-    const char *(*server_name)(void *host);
+    const char *(*server_name)(void *context);
 };
 
 /* Returns the request's context, which is borrowed. */

@@ -80,24 +80,24 @@ static double bench_now_s(void)
     return (double)now.tv_sec + (double)now.tv_nsec / 1e9;
 }
 
-static void bench_on_durable(void *host, uint64_t sequence)
+static void bench_on_durable(void *context, uint64_t sequence)
 {
-    struct bench *bench = host;
+    struct bench *bench = context;
     (void)pthread_mutex_lock(&bench->lock);
     bench->durable = sequence;
     (void)pthread_cond_signal(&bench->change);
     (void)pthread_mutex_unlock(&bench->lock);
 }
 
-static void bench_on_failed(void *host, const char *message)
+static void bench_on_failed(void *context, const char *message)
 {
-    (void)host;
+    (void)context;
     bench_die("the log failed", message);
 }
 
-static int bench_fdatasync(void *host, int fd)
+static int bench_fdatasync(void *context, int fd)
 {
-    struct bench *bench = host;
+    struct bench *bench = context;
     atomic_fetch_add(&bench->syncs, 1);
     return wal_files_default.fdatasync(NULL, fd);
 }
@@ -295,7 +295,7 @@ int main(int argc, char **argv)
     bench.entries = calloc(256, sizeof(*bench.entries));
     bench.payload = calloc(1, bench.entry_bytes + 1);
     bench.files = wal_files_default;
-    bench.files.host = &bench;
+    bench.files.context = &bench;
     bench.files.fdatasync = bench_fdatasync;
     (void)pthread_mutex_init(&bench.lock, NULL);
     (void)pthread_cond_init(&bench.change, NULL);
@@ -303,7 +303,7 @@ int main(int argc, char **argv)
     (void)snprintf(wal_dir, sizeof(wal_dir), "%s/log", dir);
     struct wal_options options = {
         .dir = wal_dir,
-        .host = &bench,
+        .context = &bench,
         .on_durable = bench_on_durable,
         .on_failed = bench_on_failed,
         .files = &bench.files,

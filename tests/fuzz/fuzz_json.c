@@ -31,13 +31,13 @@ enum { PATH_COUNT = sizeof(paths) / sizeof(paths[0]) };
 static struct http_fixture fixture;
 static struct agent agent;
 
-static int fuzz_visit_check(void *host, const json_t *json)
+static int fuzz_visit_check(void *context, const json_t *json)
 {
     struct agent_check_definition check;
     enum agent_check_type type;
     struct errmsg err = {""};
 
-    (void)host;
+    (void)context;
     if (agent_definition_read_check(json, AGENT_ORIGIN_API_SERVICE_CHECK, &check, &err) != 0 ||
         agent_definition_check_type(&check, &type, &err) != 0) {
         assert(err.text[0] != '\0');

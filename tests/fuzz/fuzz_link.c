@@ -10,25 +10,25 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 static struct link_identity self = {
     .id = {{1}}, .name = "self", .datacenter = "dc1", .cluster_id = {{9}}};
 
-static void on_up(void *host, struct link *link, const struct link_identity *peer)
+static void on_up(void *context, struct link *link, const struct link_identity *peer)
 {
-    (void)host;
+    (void)context;
     (void)link;
     assert(uuid_is_zero(&peer->cluster_id) || uuid_equal(&peer->cluster_id, &self.cluster_id));
     assert(!uuid_is_zero(&peer->id));
     assert(strcmp(peer->datacenter, "dc1") == 0);
 }
 
-static void on_down(void *host, struct link *link, const char *reason)
+static void on_down(void *context, struct link *link, const char *reason)
 {
-    (void)host;
+    (void)context;
     (void)link;
     (void)reason;
 }
 
-static void on_frame(void *host, struct link *link, uint8_t type, struct slice payload)
+static void on_frame(void *context, struct link *link, uint8_t type, struct slice payload)
 {
-    (void)host;
+    (void)context;
     const struct uuid *cluster_id = &link_peer(link)->cluster_id;
 
     assert(link_is_up(link));

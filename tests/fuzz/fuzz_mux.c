@@ -10,39 +10,39 @@ enum { CHANNELS = 64 };
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-struct host {
+struct context {
     struct mux mux;
     struct mux_channel channels[CHANNELS];
     bool open[CHANNELS];
 };
 
-static struct mux_channel *on_open(void *context)
+static struct mux_channel *on_open(void *peer)
 {
-    struct host *host = context;
+    struct context *context = peer;
 
     for (size_t i = 0; i < CHANNELS; i++) {
-        if (!host->open[i]) {
-            host->open[i] = true;
-            return &host->channels[i];
+        if (!context->open[i]) {
+            context->open[i] = true;
+            return &context->channels[i];
         }
     }
     return NULL;
 }
 
-static void act(struct host *host, struct mux_channel *channel, char order)
+static void act(struct context *context, struct mux_channel *channel, char order)
 {
-    assert(host->open[channel - host->channels]);
+    assert(context->open[channel - context->channels]);
     switch (order) {
     case 'c':
-        mux_close(&host->mux, channel);
-        host->open[channel - host->channels] = false;
+        mux_close(&context->mux, channel);
+        context->open[channel - context->channels] = false;
         break;
     case 'f':
-        mux_finish(&host->mux, channel);
+        mux_finish(&context->mux, channel);
         break;
     case 'w':
         if (!channel->finished && channel->send_bytes >= 3) {
-            mux_write(&host->mux, channel, SLICE_LITERAL("abc"));
+            mux_write(&context->mux, channel, SLICE_LITERAL("abc"));
         }
         break;
     default:
@@ -50,31 +50,31 @@ static void act(struct host *host, struct mux_channel *channel, char order)
     }
 }
 
-static void on_data(void *context, struct mux_channel *channel, struct slice bytes)
+static void on_data(void *peer, struct mux_channel *channel, struct slice bytes)
 {
-    struct host *host = context;
+    struct context *context = peer;
 
     assert(bytes.size > 0);
     assert(bytes.size <= MUX_WINDOW_BYTES);
     if (bytes.data[0] != 'h') {
-        mux_taken(&host->mux, channel, bytes.size);
+        mux_taken(&context->mux, channel, bytes.size);
     }
-    act(host, channel, bytes.data[0]);
+    act(context, channel, bytes.data[0]);
 }
 
-static void on_window(void *context, struct mux_channel *channel)
+static void on_window(void *peer, struct mux_channel *channel)
 {
-    act(context, channel, "cfw-"[channel->send_bytes % 4]);
+    act(peer, channel, "cfw-"[channel->send_bytes % 4]);
 }
 
-static void on_end(void *context, struct mux_channel *channel, enum mux_end end)
+static void on_end(void *peer, struct mux_channel *channel, enum mux_end end)
 {
-    act(context, channel, end == MUX_FINISHED ? 'f' : 'c');
+    act(peer, channel, end == MUX_FINISHED ? 'f' : 'c');
 }
 
-static void on_go_away(void *context, uint32_t reason)
+static void on_go_away(void *peer, uint32_t reason)
 {
-    (void)context;
+    (void)peer;
     (void)reason;
 }
 
@@ -85,22 +85,22 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
                                                  .on_window = on_window,
                                                  .on_end = on_end,
                                                  .on_go_away = on_go_away};
-    struct host *host = calloc(1, sizeof(*host));
+    struct context *context = calloc(1, sizeof(*context));
     const size_t piece = size == 0 ? 1 : (size_t)data[0] + 1;
 
-    assert(host != NULL);
-    mux_init(&host->mux, false, 1, &handlers, host);
+    assert(context != NULL);
+    mux_init(&context->mux, false, 1, &handlers, context);
     for (size_t at = 1; at < size; at += piece) {
         const size_t left = size - at;
 
-        if (!mux_feed(&host->mux,
+        if (!mux_feed(&context->mux,
                       slice_from((const char *)data + at, left < piece ? left : piece))) {
             break;
         }
-        assert(host->mux.channel_count <= CHANNELS);
+        assert(context->mux.channel_count <= CHANNELS);
     }
-    mux_break(&host->mux);
-    mux_deinit(&host->mux);
-    free(host);
+    mux_break(&context->mux);
+    mux_deinit(&context->mux);
+    free(context);
     return 0;
 }

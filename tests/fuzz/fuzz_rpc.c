@@ -10,15 +10,15 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-static enum rpc_service fuzz_service(void *host)
+static enum rpc_service fuzz_service(void *context)
 {
-    (void)host;
+    (void)context;
     return RPC_SERVES_ALL;
 }
 
-static void fuzz_freshness(void *host, struct replica_freshness *out)
+static void fuzz_freshness(void *context, struct replica_freshness *out)
 {
-    *out = (struct replica_freshness){.known_leader = host == NULL};
+    *out = (struct replica_freshness){.known_leader = context == NULL};
 }
 
 static void fuzz_dialect(const struct http_dialect *dialect, struct slice bytes)

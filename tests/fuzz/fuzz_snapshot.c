@@ -42,9 +42,9 @@ static void fuzz_remove(void)
     (void)rmdir(fuzz.path);
 }
 
-static int fuzz_sync(void *host, int fd)
+static int fuzz_sync(void *context, int fd)
 {
-    (void)host;
+    (void)context;
     (void)fd;
     return 0; /* Skip the sync for speed. */
 }

@@ -20,9 +20,9 @@ struct damage {
     struct slice bytes;
 };
 
-static struct slice fuzz_key(void *host, size_t position)
+static struct slice fuzz_key(void *context, size_t position)
 {
-    return position == 0 ? slice_from(host, 16) : SLICE_EMPTY;
+    return position == 0 ? slice_from(context, 16) : SLICE_EMPTY;
 }
 
 static void fuzz_carry(struct tls *from, struct tls *to, struct damage *damage)

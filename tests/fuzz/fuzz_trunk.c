@@ -21,14 +21,14 @@ static struct channel channels[CHANNELS];
 
 static uv_buf_t on_alloc(struct stream *stream)
 {
-    struct channel *channel = stream->host;
+    struct channel *channel = stream->context;
 
     return uv_buf_init(channel->room, sizeof(channel->room));
 }
 
 static void on_read(struct stream *stream, ssize_t count)
 {
-    struct channel *channel = stream->host;
+    struct channel *channel = stream->context;
     struct buffer answer = {0};
 
     assert(channel->used);
@@ -56,7 +56,7 @@ static void on_read(struct stream *stream, ssize_t count)
 
 static void on_close(struct stream *stream)
 {
-    ((struct channel *)stream->host)->used = false;
+    ((struct channel *)stream->context)->used = false;
 }
 
 static const struct stream_handlers stream_handlers = {
@@ -119,7 +119,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     struct trunk *trunk = trunk_new(&trunks, false, &handlers, NULL);
 
     assert(trunk != NULL);
-    trunk->stream.host = trunk;
+    trunk->stream.context = trunk;
     trunk->closed = true; /* There is no socket to wait for. */
     trunk_set_state(trunk, TRUNK_HELLO);
     for (size_t at = 1; at < size && trunk->state != TRUNK_DOWN; at += piece) {

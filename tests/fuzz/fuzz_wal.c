@@ -31,24 +31,24 @@ static void fuzz_remove(void)
 }
 
 /* Syncs and allocations are skipped, for speed and so that no header can create a huge file. */
-static int fuzz_sync(void *host, int fd)
+static int fuzz_sync(void *context, int fd)
 {
-    (void)host;
+    (void)context;
     (void)fd;
     return 0;
 }
 
-static int fuzz_allocate(void *host, int fd, uint64_t bytes)
+static int fuzz_allocate(void *context, int fd, uint64_t bytes)
 {
-    (void)host;
+    (void)context;
     (void)fd;
     (void)bytes;
     return 0;
 }
 
-static void fuzz_on_durable(void *host, uint64_t sequence)
+static void fuzz_on_durable(void *context, uint64_t sequence)
 {
-    (void)host;
+    (void)context;
     (void)sequence;
 }
 

@@ -43,7 +43,7 @@ static struct gossip *fuzz_member(const char *name, const char *key)
         .tag_count = 3,
         .timing = GOSSIP_TIMING_LAN,
         .observe = true,
-        .host = {.send = fuzz_send, .call = fuzz_call, .tell = fuzz_tell},
+        .callbacks = {.send = fuzz_send, .call = fuzz_call, .tell = fuzz_tell},
     };
 
     if (key != NULL) {

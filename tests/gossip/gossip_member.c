@@ -15,7 +15,7 @@
 
 static struct pool *pool;
 
-static void on_event(void *host, const struct gossip_event *event)
+static void on_event(void *context, const struct gossip_event *event)
 {
     static const char *const names[] = {"",         "joined",  "updated", "failed",
                                         "left",     "reaped",  "refused", "user-event",
@@ -32,7 +32,7 @@ static void on_event(void *host, const struct gossip_event *event)
     printf("%s%s\n", event->reason == NULL ? "" : ": ", event->reason == NULL ? "" : event->reason);
     (void)fflush(stdout);
     if (event->type == GOSSIP_EVENT_GONE) {
-        uv_stop(host);
+        uv_stop(context);
     }
 }
 
@@ -90,7 +90,7 @@ int main(int argc, char **argv)
                               slice_from((char *)key, size == 33 ? 32 : 16));
     }
     options.on_event = on_event;
-    options.host = &loop;
+    options.context = &loop;
     if (pool_new(&options, &pool, &err) != 0) {
         fprintf(stderr, "%s\n", err.text);
         return 1;

@@ -397,7 +397,7 @@ static void node_start(struct node *node)
         .timing = GOSSIP_TIMING_LAN,
         .observe = node < &sim->nodes[SERVERS],
         .seed = sim_random(sim, UINT32_MAX),
-        .host = {.context = node, .send = on_send, .call = on_call, .tell = on_tell},
+        .callbacks = {.context = node, .send = on_send, .call = on_call, .tell = on_tell},
     };
     node->core = gossip_new(&options, sim->now_us);
     assert(node->core != NULL);

@@ -208,17 +208,17 @@ static struct sim_file *disk_file(struct sim_files *files, int handle)
     return files->handles[handle];
 }
 
-static int disk_dir_open(void *host, const char *path)
+static int disk_dir_open(void *context, const char *path)
 {
-    (void)host;
+    (void)context;
     (void)path;
     return SIM_HANDLE_DIR;
 }
 
-static int disk_dir_list(void *host, int dir, bool (*on_name)(void *context, const char *name),
+static int disk_dir_list(void *owner, int dir, bool (*on_name)(void *context, const char *name),
                          void *context)
 {
-    struct sim_files *files = host;
+    struct sim_files *files = owner;
 
     (void)dir;
     for (size_t i = 0; i < files->folder.count; i++) {
@@ -229,9 +229,9 @@ static int disk_dir_list(void *host, int dir, bool (*on_name)(void *context, con
     return 0;
 }
 
-static int disk_dir_sync(void *host, int dir)
+static int disk_dir_sync(void *context, int dir)
 {
-    struct sim_files *files = host;
+    struct sim_files *files = context;
 
     (void)dir;
     if (disk_frozen(files)) {
@@ -241,17 +241,17 @@ static int disk_dir_sync(void *host, int dir)
     return 0;
 }
 
-static int disk_lock(void *host, int dir, const char *name)
+static int disk_lock(void *context, int dir, const char *name)
 {
-    (void)host;
+    (void)context;
     (void)dir;
     (void)name;
     return SIM_HANDLE_LOCK;
 }
 
-static int disk_rename(void *host, int dir, const char *from, const char *to)
+static int disk_rename(void *context, int dir, const char *from, const char *to)
 {
-    struct sim_files *files = host;
+    struct sim_files *files = context;
     struct sim_file **found = folder_find(&files->folder, from);
 
     (void)dir;
@@ -268,9 +268,9 @@ static int disk_rename(void *host, int dir, const char *from, const char *to)
     return 0;
 }
 
-static int disk_unlink(void *host, int dir, const char *name)
+static int disk_unlink(void *context, int dir, const char *name)
 {
-    struct sim_files *files = host;
+    struct sim_files *files = context;
 
     (void)dir;
     if (disk_frozen(files)) {
@@ -283,9 +283,9 @@ static int disk_unlink(void *host, int dir, const char *name)
     return 0;
 }
 
-static int disk_open(void *host, int dir, const char *name, enum wal_file_mode mode)
+static int disk_open(void *context, int dir, const char *name, enum wal_file_mode mode)
 {
-    struct sim_files *files = host;
+    struct sim_files *files = context;
     struct sim_file **found = folder_find(&files->folder, name);
     struct sim_file *file = found == NULL ? NULL : *found;
 
@@ -318,15 +318,15 @@ static int disk_open(void *host, int dir, const char *name, enum wal_file_mode m
     return -EMFILE;
 }
 
-static int disk_size(void *host, int file, uint64_t *bytes)
+static int disk_size(void *context, int file, uint64_t *bytes)
 {
-    *bytes = disk_file(host, file)->size;
+    *bytes = disk_file(context, file)->size;
     return 0;
 }
 
-static ssize_t disk_pread(void *host, int handle, void *out, size_t bytes, uint64_t offset)
+static ssize_t disk_pread(void *context, int handle, void *out, size_t bytes, uint64_t offset)
 {
-    const struct sim_file *file = disk_file(host, handle);
+    const struct sim_file *file = disk_file(context, handle);
 
     if (offset >= file->size) {
         return 0;
@@ -338,10 +338,10 @@ static ssize_t disk_pread(void *host, int handle, void *out, size_t bytes, uint6
     return (ssize_t)bytes;
 }
 
-static ssize_t disk_pwritev(void *host, int handle, const struct iovec *iov, int count,
+static ssize_t disk_pwritev(void *context, int handle, const struct iovec *iov, int count,
                             uint64_t offset)
 {
-    struct sim_files *files = host;
+    struct sim_files *files = context;
     struct sim_file *file = disk_file(files, handle);
     uint64_t total = 0;
 
@@ -373,9 +373,9 @@ static ssize_t disk_pwritev(void *host, int handle, const struct iovec *iov, int
     return (ssize_t)total;
 }
 
-static int disk_allocate(void *host, int handle, uint64_t bytes)
+static int disk_allocate(void *context, int handle, uint64_t bytes)
 {
-    struct sim_files *files = host;
+    struct sim_files *files = context;
     struct sim_file *file = disk_file(files, handle);
 
     if (disk_frozen(files)) {
@@ -392,9 +392,9 @@ static int disk_allocate(void *host, int handle, uint64_t bytes)
     return 0;
 }
 
-static int disk_fdatasync(void *host, int handle)
+static int disk_fdatasync(void *context, int handle)
 {
-    struct sim_files *files = host;
+    struct sim_files *files = context;
     struct sim_file *file = disk_file(files, handle);
 
     if (disk_frozen(files)) {
@@ -426,18 +426,18 @@ static int disk_fdatasync(void *host, int handle)
     return 0;
 }
 
-static void disk_forget(void *host, int handle)
+static void disk_forget(void *context, int handle)
 {
-    struct sim_file *file = disk_file(host, handle);
+    struct sim_file *file = disk_file(context, handle);
 
     if (file->pending_count == 0) {
         file_reread(file);
     }
 }
 
-static void disk_close(void *host, int handle)
+static void disk_close(void *context, int handle)
 {
-    struct sim_files *files = host;
+    struct sim_files *files = context;
 
     if (handle < SIM_HANDLES_MAX) {
         file_release(disk_file(files, handle));
@@ -445,16 +445,16 @@ static void disk_close(void *host, int handle)
     }
 }
 
-static uint64_t disk_now_us(void *host)
+static uint64_t disk_now_us(void *context)
 {
-    const struct sim_files *files = host;
+    const struct sim_files *files = context;
 
     return files->sim->now_ms * 1000;
 }
 
-static int disk_random(void *host, void *out, size_t bytes)
+static int disk_random(void *context, void *out, size_t bytes)
 {
-    struct sim_files *files = host;
+    struct sim_files *files = context;
     uint8_t *at = out;
 
     for (size_t i = 0; i < bytes; i++) {
@@ -466,18 +466,18 @@ static int disk_random(void *host, void *out, size_t bytes)
 
 /* --- struct snapshot_ops --- */
 
-static int disk_ops_dir_make(void *host, const char *path)
+static int disk_ops_dir_make(void *context, const char *path)
 {
-    (void)host;
+    (void)context;
     (void)path;
     return -EEXIST;
 }
 
 /* Iterates over a copy of the directory, because the callback may remove names. */
-static int disk_ops_dir_list(void *host, int dir, int (*on_name)(void *context, const char *name),
+static int disk_ops_dir_list(void *owner, int dir, int (*on_name)(void *context, const char *name),
                              void *context)
 {
-    const struct sim_files *files = host;
+    const struct sim_files *files = owner;
     const struct sim_folder folder = files->folder;
     int rc = 0;
 
@@ -488,31 +488,32 @@ static int disk_ops_dir_list(void *host, int dir, int (*on_name)(void *context, 
     return rc;
 }
 
-static int disk_ops_open(void *host, int dir, const char *name, enum snapshot_open_mode mode)
+static int disk_ops_open(void *context, int dir, const char *name, enum snapshot_open_mode mode)
 {
-    struct sim_files *files = host;
+    struct sim_files *files = context;
     const bool there = folder_find(&files->folder, name) != NULL;
 
     if (mode == SNAPSHOT_OPEN_READ) {
-        return disk_open(host, dir, name, WAL_FILE_READ);
+        return disk_open(context, dir, name, WAL_FILE_READ);
     }
     if (mode == SNAPSHOT_OPEN_RESUME && there) {
-        return disk_open(host, dir, name, WAL_FILE_WRITE);
+        return disk_open(context, dir, name, WAL_FILE_WRITE);
     }
-    const int rc = there ? disk_unlink(host, dir, name) : 0;
-    return rc != 0 ? rc : disk_open(host, dir, name, WAL_FILE_CREATE);
+    const int rc = there ? disk_unlink(context, dir, name) : 0;
+    return rc != 0 ? rc : disk_open(context, dir, name, WAL_FILE_CREATE);
 }
 
-static ssize_t disk_ops_pwrite(void *host, int file, const void *data, size_t size, uint64_t offset)
+static ssize_t disk_ops_pwrite(void *context, int file, const void *data, size_t size,
+                               uint64_t offset)
 {
     const struct iovec iov = {.iov_base = (void *)(uintptr_t)data, .iov_len = size};
 
-    return disk_pwritev(host, file, &iov, 1, offset);
+    return disk_pwritev(context, file, &iov, 1, offset);
 }
 
-static int disk_ops_reserve(void *host, int file, uint64_t bytes)
+static int disk_ops_reserve(void *context, int file, uint64_t bytes)
 {
-    return disk_lacks_space(host, disk_file(host, file), bytes) ? -ENOSPC : 0;
+    return disk_lacks_space(context, disk_file(context, file), bytes) ? -ENOSPC : 0;
 }
 
 /* --- setup and crashes --- */
@@ -523,7 +524,7 @@ void sim_disk_init(struct sim *sim, struct sim_files *files, uint64_t random)
     files->sim = sim;
     files->random = random;
     files->ops = (struct snapshot_ops){
-        .host = files,
+        .context = files,
         .dir_make = disk_ops_dir_make,
         .dir_open = disk_dir_open,
         .dir_list = disk_ops_dir_list,
@@ -539,7 +540,7 @@ void sim_disk_init(struct sim *sim, struct sim_files *files, uint64_t random)
         .unlink = disk_unlink,
     };
     files->table = (struct wal_files){
-        .host = files,
+        .context = files,
         .dir_open = disk_dir_open,
         .dir_list = disk_dir_list,
         .dir_sync = disk_dir_sync,

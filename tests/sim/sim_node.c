@@ -179,9 +179,9 @@ void sim_node_disk_hurry(struct sim *sim, size_t node)
 
 /* --- starting, stepping and crashing --- */
 
-static raft_index sim_batch_end(void *host, raft_index first, raft_index last, size_t bytes_max)
+static raft_index sim_batch_end(void *context, raft_index first, raft_index last, size_t bytes_max)
 {
-    (void)host;
+    (void)context;
     /* Each command is one uint64_t. */
     const raft_index end = first + bytes_max / sizeof(uint64_t) - 1;
     return end < last ? end : last;
@@ -421,7 +421,7 @@ static void sim_node_new_core(struct sim *sim, size_t node, const struct raft_st
 
     if (sim->full != NULL) {
         options.batch_end = wal_batch_end;
-        options.host = sim->full->servers[node].wal;
+        options.context = sim->full->servers[node].wal;
         options.append_bytes_max = parameters->batch_max * SIM_ENTRY_BYTES;
     }
     const int rc =

@@ -154,9 +154,9 @@ void sim_session_turn(struct sim *sim, size_t node)
         due_ms = session_timers_next_ms(server->timers);
         due_ms = due_ms < look_ms ? due_ms : look_ms;
     }
-    struct sim_node *host = &sim->nodes[node];
-    host->wake_ms =
-        sim_clock_moment(&host->clock, host->deadline_ms < due_ms ? host->deadline_ms : due_ms);
+    struct sim_node *simulated = &sim->nodes[node];
+    simulated->wake_ms = sim_clock_moment(
+        &simulated->clock, simulated->deadline_ms < due_ms ? simulated->deadline_ms : due_ms);
 }
 
 bool sim_session_is_ending(struct sim *sim, size_t node, uint64_t op_number)

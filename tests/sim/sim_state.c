@@ -115,16 +115,16 @@ struct observed {
     size_t node;
 };
 
-static void on_created(void *host, const struct session *session)
+static void on_created(void *context, const struct session *session)
 {
-    const struct observed *observed = host;
+    const struct observed *observed = context;
 
     sim_session_created(observed->sim, observed->node, session);
 }
 
-static void on_ended(void *host, const struct uuid *id, struct slice cause)
+static void on_ended(void *context, const struct uuid *id, struct slice cause)
 {
-    const struct observed *observed = host;
+    const struct observed *observed = context;
 
     (void)cause;
     sim_session_ended(observed->sim, observed->node, id);
@@ -136,7 +136,7 @@ static void state_apply_command(struct sim *sim, size_t node, struct store_txn *
     struct sim_full *full = sim->full;
     struct observed observed = {sim, node};
     const struct command_observer observer = {
-        .host = &observed, .session_created = on_created, .session_ended = on_ended};
+        .context = &observed, .session_created = on_created, .session_ended = on_ended};
     struct command_result result;
     uint64_t value;
 

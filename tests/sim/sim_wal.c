@@ -13,24 +13,24 @@ enum {
     SIM_WAL_CRASH_STEPS = 6, /* maximum file changes before a crash of a busy writer */
 };
 
-static void on_durable(void *host, uint64_t sequence)
+static void on_durable(void *context, uint64_t sequence)
 {
-    struct sim_server *server = host;
+    struct sim_server *server = context;
 
     server->wal_durable = sequence;
 }
 
-static void on_failed(void *host, const char *message)
+static void on_failed(void *context, const char *message)
 {
-    struct sim_server *server = host;
+    struct sim_server *server = context;
 
     (void)message;
     server->wal_failed = true;
 }
 
-static void on_full(void *host, bool full)
+static void on_full(void *context, bool full)
 {
-    struct sim_server *server = host;
+    struct sim_server *server = context;
 
     server->wal_full = full;
 }
@@ -40,7 +40,7 @@ static struct wal_options wal_options_of(struct sim *sim, size_t node)
     return (struct wal_options){.dir = "raft",
                                 .segment_bytes = sim->parameters.segment_bytes,
                                 .cache_bytes = sim->parameters.cache_bytes,
-                                .host = &sim->full->servers[node],
+                                .context = &sim->full->servers[node],
                                 .on_durable = on_durable,
                                 .on_failed = on_failed,
                                 .on_full = on_full,

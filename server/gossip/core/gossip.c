@@ -51,7 +51,7 @@ void gossip_tell(struct gossip *gossip, enum gossip_event_type type,
     const struct gossip_event event = {.type = type,
                                        .member = member == NULL ? NULL : &member->shown};
 
-    gossip->host.tell(gossip->host.context, &event);
+    gossip->callbacks.tell(gossip->callbacks.context, &event);
 }
 
 bool gossip_address_from(struct slice ip, uint32_t port, struct gossip_address *out)
@@ -157,7 +157,7 @@ struct gossip *gossip_new(const struct gossip_options *options, uint64_t now_us)
     if (gossip == NULL) {
         return NULL;
     }
-    gossip->host = options->host;
+    gossip->callbacks = options->callbacks;
     gossip->timing = options->timing;
     gossip->forget_failed_us =
         (options->forget_failed_s > 0 ? options->forget_failed_s : FORGET_FAILED_S) *

@@ -12,8 +12,8 @@
  *  2. collect what an accepted connection sends until gossip_scan_stream() finds it whole, pass it
  *     to gossip_serve(), write the answer, close. One connection carries one exchange, of at most
  *     GOSSIP_STREAM_MS;
- *  3. do what the functions of `struct gossip_host` ask for. They are called while the core works:
- *     they must not call the core.
+ *  3. do what the functions of `struct gossip_callbacks` ask for. They are called while the core
+ * works: they must not call the core.
  *
  * Times are microseconds of a monotonic clock, never less than in the call before. Whatever cannot
  * be read is counted and dropped. No function keeps a slice that it was given. */
@@ -94,7 +94,7 @@ struct gossip_event {
     const char *reason;
 };
 
-struct gossip_host {
+struct gossip_callbacks {
     void *context;
     /* Sends a datagram. It may be lost: an error needs no answer, it counts as silence. */
     void (*send)(void *context, const struct gossip_address *to, struct slice packet);
@@ -143,7 +143,7 @@ struct gossip_options {
     bool send_plain;                    /* encrypt_verify_outgoing is false */
     uint8_t nonce[KEYRING_NONCE_BYTES]; /* random, so that no two members ever use the same one */
     uint64_t seed;
-    struct gossip_host host;
+    struct gossip_callbacks callbacks;
 };
 
 struct gossip;

@@ -148,7 +148,7 @@ struct outgoing {
 };
 
 struct gossip {
-    struct gossip_host host;
+    struct gossip_callbacks callbacks;
     struct gossip_timing timing;
     uint64_t forget_failed_us;
     bool observe;

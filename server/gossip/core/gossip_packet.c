@@ -276,7 +276,7 @@ void gossip_send(struct gossip *gossip, const struct gossip_address *to, bool ne
     if (out->count > 0 && !packet->failed && !out->messages.failed) {
         gossip->counters.sent++;
         gossip->counters.sent_bytes += bytes.size;
-        gossip->host.send(gossip->host.context, to, bytes);
+        gossip->callbacks.send(gossip->callbacks.context, to, bytes);
     }
     out->count = 0;
     buffer_clear(&out->messages);

@@ -254,11 +254,11 @@ void gossip_hear_response(struct gossip *gossip, const struct message *response)
 
     if (response->id == query_id(gossip, response->ltime) && (response->flags & FLAG_ACK) == 0 &&
         member != NULL && is_first_response(member, response->ltime)) {
-        gossip->host.tell(gossip->host.context,
-                          &(struct gossip_event){.type = GOSSIP_EVENT_RESPONSE,
-                                                 .name = response->from,
-                                                 .payload = response->payload,
-                                                 .ltime = response->ltime});
+        gossip->callbacks.tell(gossip->callbacks.context,
+                               &(struct gossip_event){.type = GOSSIP_EVENT_RESPONSE,
+                                                      .name = response->from,
+                                                      .payload = response->payload,
+                                                      .ltime = response->ltime});
     }
 }
 

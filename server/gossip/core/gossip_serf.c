@@ -244,10 +244,11 @@ static void hear_event(struct gossip *gossip, const struct message *event)
     if (gossip_clock_see(&gossip->event_clock, event->ltime) && bytes.size <= PACKET_ROOM &&
         gossip_recent_add(&gossip->events, event->ltime, gossip_hash(buffer_slice(&bytes)),
                           buffer_slice(&bytes))) {
-        gossip->host.tell(gossip->host.context, &(struct gossip_event){.type = GOSSIP_EVENT_USER,
-                                                                       .name = event->name,
-                                                                       .payload = event->payload,
-                                                                       .ltime = event->ltime});
+        gossip->callbacks.tell(gossip->callbacks.context,
+                               &(struct gossip_event){.type = GOSSIP_EVENT_USER,
+                                                      .name = event->name,
+                                                      .payload = event->payload,
+                                                      .ltime = event->ltime});
         gossip_spread_message(gossip, TOPIC_EVENT, MESSAGE_EVENT, event, NULL);
     }
     buffer_deinit(&bytes);

@@ -134,7 +134,7 @@ void gossip_refuse(struct gossip *gossip, struct slice name, const struct gossip
     }
     gossip->refused[place].hash = hash;
     gossip->refused[place].until_us = gossip->now_us + (uint64_t)REFUSED_MS * MS;
-    gossip->host.tell(gossip->host.context, &event);
+    gossip->callbacks.tell(gossip->callbacks.context, &event);
 }
 
 /* Whether a known name may come from another address. With the same node id it is the same node,
@@ -205,8 +205,8 @@ const char *gossip_refusal(struct gossip *gossip, const struct message *alive)
     const char *reason = known != NULL && slice_equal(known->shown.meta, said.meta)
                              ? NULL
                              : tags_refusal(gossip, &said);
-    if (reason == NULL && gossip->host.refuse != NULL) {
-        reason = gossip->host.refuse(gossip->host.context, &said);
+    if (reason == NULL && gossip->callbacks.refuse != NULL) {
+        reason = gossip->callbacks.refuse(gossip->callbacks.context, &said);
     }
     if (reason != NULL) {
         gossip_refuse(gossip, said.name, &said.address, reason);

@@ -97,7 +97,7 @@ void gossip_call(struct gossip *gossip, const struct gossip_address *to, enum me
 
     stream_write_message(gossip, type, message, &request);
     if (!request.failed) {
-        gossip->host.call(gossip->host.context, to, buffer_slice(&request));
+        gossip->callbacks.call(gossip->callbacks.context, to, buffer_slice(&request));
     }
     buffer_deinit(&request);
 }
@@ -363,7 +363,8 @@ void gossip_sync_tick(struct gossip *gossip)
 
         sync_write(gossip, false, &request);
         if (!request.failed) {
-            gossip->host.call(gossip->host.context, &member->shown.address, buffer_slice(&request));
+            gossip->callbacks.call(gossip->callbacks.context, &member->shown.address,
+                                   buffer_slice(&request));
         }
         buffer_deinit(&request);
         gossip->synced_us = gossip->now_us;

@@ -12,9 +12,9 @@ enum { ROUNDS = 50 };
 static int report_fd;
 
 /* Writer thread of the child: one number per line would be read back torn; eight bytes are not. */
-static void report_durable(void *host, uint64_t sequence)
+static void report_durable(void *context, uint64_t sequence)
 {
-    test_on_durable(host, sequence);
+    test_on_durable(context, sequence);
     if (write(report_fd, &sequence, sizeof(sequence)) != (ssize_t)sizeof(sequence)) {
         _exit(3);
     }

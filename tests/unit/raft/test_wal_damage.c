@@ -4,9 +4,9 @@
 #include "tests/unit/support/wal_fixture.h"
 
 /* Damaged files are opened some thousands of times: without waiting for a real disk. */
-static int no_sync(void *host, int fd)
+static int no_sync(void *context, int fd)
 {
-    (void)host;
+    (void)context;
     (void)fd;
     return 0;
 }

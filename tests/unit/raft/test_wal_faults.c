@@ -55,7 +55,7 @@ static void fault_set(enum call call, int error, int countdown)
     atomic_store(&fault.call, (int)call);
 }
 
-static ssize_t fault_pwritev(void *host, int fd, const struct iovec *iov, int count,
+static ssize_t fault_pwritev(void *context, int fd, const struct iovec *iov, int count,
                              uint64_t offset)
 {
     int error = fault_hit(CALL_WRITE);
@@ -69,47 +69,47 @@ static ssize_t fault_pwritev(void *host, int fd, const struct iovec *iov, int co
         }
         struct iovec part = iov[0];
         part.iov_len = part.iov_len > 5 ? part.iov_len / 2 : part.iov_len;
-        return wal_files_default.pwritev(host, fd, &part, 1, offset);
+        return wal_files_default.pwritev(context, fd, &part, 1, offset);
     }
-    return wal_files_default.pwritev(host, fd, iov, count, offset);
+    return wal_files_default.pwritev(context, fd, iov, count, offset);
 }
 
-static int fault_fdatasync(void *host, int fd)
+static int fault_fdatasync(void *context, int fd)
 {
     int error = fault_hit(CALL_SYNC);
-    return error != 0 ? error : wal_files_default.fdatasync(host, fd);
+    return error != 0 ? error : wal_files_default.fdatasync(context, fd);
 }
 
-static int fault_allocate(void *host, int fd, uint64_t bytes)
+static int fault_allocate(void *context, int fd, uint64_t bytes)
 {
     int error = fault_hit(CALL_ALLOCATE);
-    return error != 0 ? error : wal_files_default.allocate(host, fd, bytes);
+    return error != 0 ? error : wal_files_default.allocate(context, fd, bytes);
 }
 
-static int fault_dir_sync(void *host, int dir_fd)
+static int fault_dir_sync(void *context, int dir_fd)
 {
     int error = fault_hit(CALL_DIR_SYNC);
-    return error != 0 ? error : wal_files_default.dir_sync(host, dir_fd);
+    return error != 0 ? error : wal_files_default.dir_sync(context, dir_fd);
 }
 
-static int fault_rename(void *host, int dir_fd, const char *from, const char *to)
+static int fault_rename(void *context, int dir_fd, const char *from, const char *to)
 {
     int error = fault_hit(CALL_RENAME);
-    return error != 0 ? error : wal_files_default.rename(host, dir_fd, from, to);
+    return error != 0 ? error : wal_files_default.rename(context, dir_fd, from, to);
 }
 
-static int fault_unlink(void *host, int dir_fd, const char *name)
+static int fault_unlink(void *context, int dir_fd, const char *name)
 {
     int error = fault_hit(CALL_UNLINK);
-    return error != 0 ? error : wal_files_default.unlink(host, dir_fd, name);
+    return error != 0 ? error : wal_files_default.unlink(context, dir_fd, name);
 }
 
 /* Traced only where they are the subject: what is made is made durable by the calls behind it. */
-static int fault_open(void *host, int dir_fd, const char *name, enum wal_file_mode mode)
+static int fault_open(void *context, int dir_fd, const char *name, enum wal_file_mode mode)
 {
     enum call call = mode == WAL_FILE_CREATE ? CALL_OPEN : CALL_OPEN_OLD;
     int error = (int)call == atomic_load(&fault.call) ? fault_hit(call) : 0;
-    return error != 0 ? error : wal_files_default.open(host, dir_fd, name, mode);
+    return error != 0 ? error : wal_files_default.open(context, dir_fd, name, mode);
 }
 
 static int setup(void **state)

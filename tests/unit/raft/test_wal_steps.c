@@ -19,25 +19,25 @@ static struct {
     size_t told_entries;
 } world;
 
-static uint64_t world_now_us(void *host)
+static uint64_t world_now_us(void *context)
 {
-    (void)host;
+    (void)context;
     return world.now_us;
 }
 
-static int world_random(void *host, void *out, size_t bytes)
+static int world_random(void *context, void *out, size_t bytes)
 {
-    (void)host;
+    (void)context;
     memset(out, ++world.random, bytes);
     return 0;
 }
 
-static int world_allocate(void *host, int file, uint64_t bytes)
+static int world_allocate(void *context, int file, uint64_t bytes)
 {
-    return world.full ? -ENOSPC : wal_files_default.allocate(host, file, bytes);
+    return world.full ? -ENOSPC : wal_files_default.allocate(context, file, bytes);
 }
 
-static ssize_t world_pwritev(void *host, int file, const struct iovec *iov, int count,
+static ssize_t world_pwritev(void *context, int file, const struct iovec *iov, int count,
                              uint64_t offset)
 {
     world.written = 0;
@@ -46,28 +46,28 @@ static ssize_t world_pwritev(void *host, int file, const struct iovec *iov, int 
     }
     assert_in_range(file, 0, 1023);
     world.dirty[file] = true;
-    return wal_files_default.pwritev(host, file, iov, count, offset);
+    return wal_files_default.pwritev(context, file, iov, count, offset);
 }
 
-static int world_rename(void *host, int folder, const char *from, const char *to)
+static int world_rename(void *context, int folder, const char *from, const char *to)
 {
     for (size_t i = 0; i < sizeof(world.dirty) / sizeof(world.dirty[0]); i++) {
         world.named_early = world.named_early || world.dirty[i];
     }
-    return wal_files_default.rename(host, folder, from, to);
+    return wal_files_default.rename(context, folder, from, to);
 }
 
-static int world_dir_sync(void *host, int folder)
+static int world_dir_sync(void *context, int folder)
 {
-    (void)host;
+    (void)context;
     (void)folder;
     world.dir_syncs++;
     return 0;
 }
 
-static int world_fdatasync(void *host, int file)
+static int world_fdatasync(void *context, int file)
 {
-    (void)host;
+    (void)context;
     world.dirty[file] = world.sync_error != 0 && world.dirty[file];
     world.syncs++;
     world.now_us += world.sync_us;
@@ -312,9 +312,9 @@ static void test_an_abandoned_log_keeps_what_was_durable(void **state)
     test_log_close(&log);
 }
 
-static void on_synced(void *host, uint64_t sync_us, size_t entries, size_t bytes)
+static void on_synced(void *context, uint64_t sync_us, size_t entries, size_t bytes)
 {
-    (void)host;
+    (void)context;
     assert_true(bytes > entries * WAL_RECORD_BYTES);
     world.told_us = sync_us;
     world.told_entries = entries;

@@ -80,7 +80,7 @@ static void end(void)
 
 static int make(const char *name)
 {
-    const int file = disk->open(disk->host, 0, name, WAL_FILE_CREATE);
+    const int file = disk->open(disk->context, 0, name, WAL_FILE_CREATE);
 
     assert_true(file >= 0);
     return file;
@@ -92,29 +92,29 @@ static void put(int file, uint64_t offset, char letter)
     const struct iovec iov = {.iov_base = bytes, .iov_len = sizeof(bytes)};
 
     memset(bytes, letter, sizeof(bytes));
-    assert_int_equal(disk->pwritev(disk->host, file, &iov, 1, offset), sizeof(bytes));
+    assert_int_equal(disk->pwritev(disk->context, file, &iov, 1, offset), sizeof(bytes));
 }
 
 static int sync_file(int file)
 {
-    return disk->fdatasync(disk->host, file);
+    return disk->fdatasync(disk->context, file);
 }
 
 static void sync_names(void)
 {
-    assert_int_equal(disk->dir_sync(disk->host, 0), 0);
+    assert_int_equal(disk->dir_sync(disk->context, 0), 0);
 }
 
 static void crash(int file, bool machine)
 {
-    disk->close(disk->host, file);
+    disk->close(disk->context, file);
     sim_disk_crash(sim, 0, &sim->full->files[0], machine);
 }
 
 /* How many bytes at `offset` are the letter; SIZE_MAX: there is no such file. */
 static size_t count(const char *name, uint64_t offset, char letter)
 {
-    const int file = disk->open(disk->host, 0, name, WAL_FILE_READ);
+    const int file = disk->open(disk->context, 0, name, WAL_FILE_READ);
     char bytes[BYTES];
     size_t found = 0;
 
@@ -122,12 +122,12 @@ static size_t count(const char *name, uint64_t offset, char letter)
         return SIZE_MAX;
     }
     assert_true(file >= 0);
-    const ssize_t size = disk->pread(disk->host, file, bytes, sizeof(bytes), offset);
+    const ssize_t size = disk->pread(disk->context, file, bytes, sizeof(bytes), offset);
     assert_true(size >= 0);
     for (ssize_t i = 0; i < size; i++) {
         found += bytes[i] == letter ? 1 : 0;
     }
-    disk->close(disk->host, file);
+    disk->close(disk->context, file);
     return found;
 }
 
@@ -210,8 +210,8 @@ static void test_names_that_are_not_synced_may_go_in_order(void **state)
     (void)state;
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         begin(seed);
-        disk->close(disk->host, make("first"));
-        disk->close(disk->host, make("second"));
+        disk->close(disk->context, make("first"));
+        disk->close(disk->context, make("second"));
         sim_disk_crash(sim, 0, &sim->full->files[0], true);
         const bool first = count("first", 0, 'x') != SIZE_MAX;
         const bool second = count("second", 0, 'x') != SIZE_MAX;
@@ -230,7 +230,7 @@ static void test_a_rename_is_done_or_not(void **state)
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         begin(seed);
         const int file = make_durable("new");
-        assert_int_equal(disk->rename(disk->host, 0, "new", "a"), 0);
+        assert_int_equal(disk->rename(disk->context, 0, "new", "a"), 0);
         crash(file, true);
         assert_true((count("new", 0, 'x') == BYTES) != (count("a", 0, 'x') == BYTES));
         done += count("a", 0, 'x') == BYTES ? 1 : 0;
@@ -254,7 +254,7 @@ static void test_a_failed_sync_is_not_made_good_by_the_next(void **state)
         assert_int_equal(sync_file(file), -EIO);
         assert_int_equal(sync_file(file), 0);
         assert_int_equal(count("a", 0, 'x'), BYTES); /* The cache has it. */
-        disk->forget(disk->host, file);
+        disk->forget(disk->context, file);
         const size_t left = count("a", 0, 'x');
         crash(file, true);
         assert_int_equal(count("a", 0, 'x'), left);
@@ -278,7 +278,7 @@ static void test_bits_flip_in_what_is_older_than_the_last_sync(void **state)
         assert_int_equal(count("a", BYTES, 'y'), BYTES);
         sim_disk_unflip(sim, 0, true);
         assert_int_equal(count("a", 0, 'x'), BYTES);
-        disk->close(disk->host, file);
+        disk->close(disk->context, file);
         end();
     }
 }
@@ -291,11 +291,11 @@ static void test_a_full_disk_takes_nothing_that_needs_room(void **state)
     put(file, 0, 'x');
     sim->full->files[0].full_until_ms = 10;
     put(file, 0, 'y'); /* Where there is room already. */
-    assert_int_equal(disk->allocate(disk->host, file, 4 * BYTES), -ENOSPC);
-    assert_int_equal(disk->open(disk->host, 0, "b", WAL_FILE_CREATE), -ENOSPC);
+    assert_int_equal(disk->allocate(disk->context, file, 4 * BYTES), -ENOSPC);
+    assert_int_equal(disk->open(disk->context, 0, "b", WAL_FILE_CREATE), -ENOSPC);
     sim->now_ms = 10;
-    assert_int_equal(disk->allocate(disk->host, file, 4 * BYTES), 0);
-    disk->close(disk->host, file);
+    assert_int_equal(disk->allocate(disk->context, file, 4 * BYTES), 0);
+    disk->close(disk->context, file);
     end();
 }
 

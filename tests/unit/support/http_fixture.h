@@ -105,18 +105,18 @@ static const struct http_route *const fake_routes[] = {
 
 static void fake_arm_expiry(struct replica *replica);
 
-static void fake_session_created(void *host, const struct session *session)
+static void fake_session_created(void *context, const struct session *session)
 {
-    struct replica *replica = host;
+    struct replica *replica = context;
 
     (void)session_timers_reset(replica->timers, &session->id, session->ttl_ms,
                                uv_now(replica->server->loop));
     fake_arm_expiry(replica);
 }
 
-static void fake_session_ended(void *host, const struct uuid *id, struct slice cause)
+static void fake_session_ended(void *context, const struct uuid *id, struct slice cause)
 {
-    struct replica *replica = host;
+    struct replica *replica = context;
 
     (void)cause;
     session_timers_remove(replica->timers, id);
@@ -151,7 +151,7 @@ static void fake_apply(struct replica *replica, struct buffer *command,
                        struct command_result *result)
 {
     const struct command_observer observer = {
-        .host = replica,
+        .context = replica,
         .session_created = fake_session_created,
         .session_ended = fake_session_ended,
     };

@@ -54,10 +54,10 @@ static inline struct raft_configuration core_configuration(size_t servers)
     return configuration;
 }
 
-static inline raft_index core_batch_end(void *host, raft_index first, raft_index last,
+static inline raft_index core_batch_end(void *context, raft_index first, raft_index last,
                                         size_t bytes_max)
 {
-    (void)host;
+    (void)context;
     (void)bytes_max;
     return last - first < CORE_BATCH_MAX ? last : first + CORE_BATCH_MAX - 1;
 }

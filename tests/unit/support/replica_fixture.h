@@ -141,9 +141,9 @@ static inline void cluster_prepare(struct cluster *cluster, int which)
         (int64_t)cluster->plan.stable_ms * 1000000;
 }
 
-static inline void cluster_on_member(void *host, const struct member *member)
+static inline void cluster_on_member(void *context, const struct member *member)
 {
-    struct cluster_server *server = host;
+    struct cluster_server *server = context;
 
     (void)member;
     replica_members_changed(server->replica);
@@ -159,7 +159,7 @@ static inline void cluster_start(struct cluster *cluster, int which)
                                          .join_count = server->join_count,
                                          .bootstrap_expect = server->options.bootstrap_expect,
                                          .on_change = cluster_on_member,
-                                         .host = server};
+                                         .context = server};
     struct errmsg err = {{0}};
 
     server->options.self = server->self;

@@ -41,7 +41,7 @@ struct pair {
 
 static struct end *end_of(struct stream *stream)
 {
-    return stream->host;
+    return stream->context;
 }
 
 static void end_on_connect(struct stream *stream, int status)
@@ -107,7 +107,7 @@ static const struct stream_handlers end_handlers = {
 
 static void pair_on_connection(struct stream_listener *listener, int status)
 {
-    struct pair *pair = listener->host;
+    struct pair *pair = listener->context;
     struct end *server = &pair->server;
 
     assert_int_equal(status, 0);
@@ -117,7 +117,7 @@ static void pair_on_connection(struct stream_listener *listener, int status)
 
 static void pair_on_listener_closed(struct stream_listener *listener)
 {
-    ((struct pair *)listener->host)->listener_closed = true;
+    ((struct pair *)listener->context)->listener_closed = true;
 }
 
 /* A context whose certificate, for `name`, is its only authority, too. */
@@ -158,7 +158,7 @@ HELPER void pair_init(struct pair *pair)
     assert_non_null(mkdtemp(pair->folder));
     assert_int_equal(uv_loop_init(&pair->loop), 0);
     assert_int_equal(stream_address("127.0.0.1", 0, &address), 0);
-    pair->listener.host = pair;
+    pair->listener.context = pair;
     pair->listener.on_connection = pair_on_connection;
     pair->listener.on_close = pair_on_listener_closed;
     assert_int_equal(

@@ -87,9 +87,9 @@ struct test_log {
     unsigned full_count;
 };
 
-static inline void test_on_durable(void *host, uint64_t sequence)
+static inline void test_on_durable(void *context, uint64_t sequence)
 {
-    struct test_log *log = host;
+    struct test_log *log = context;
     pthread_mutex_lock(&log->lock);
     if (sequence > log->durable) {
         log->durable = sequence;
@@ -98,9 +98,9 @@ static inline void test_on_durable(void *host, uint64_t sequence)
     pthread_mutex_unlock(&log->lock);
 }
 
-static inline void test_on_failed(void *host, const char *message)
+static inline void test_on_failed(void *context, const char *message)
 {
-    struct test_log *log = host;
+    struct test_log *log = context;
     pthread_mutex_lock(&log->lock);
     log->failed = true;
     (void)snprintf(log->failure, sizeof(log->failure), "%s", message);
@@ -108,9 +108,9 @@ static inline void test_on_failed(void *host, const char *message)
     pthread_mutex_unlock(&log->lock);
 }
 
-static inline void test_on_full(void *host, bool full)
+static inline void test_on_full(void *context, bool full)
 {
-    struct test_log *log = host;
+    struct test_log *log = context;
     pthread_mutex_lock(&log->lock);
     log->full = full;
     log->full_count++;
@@ -129,7 +129,7 @@ static inline void test_log_init(struct test_log *log)
         .files = &test_files,
         .segment_bytes = TEST_SEGMENT_BYTES,
         .cache_bytes = 1024,
-        .host = log,
+        .context = log,
         .on_durable = test_on_durable,
         .on_failed = test_on_failed,
         .on_full = test_on_full,

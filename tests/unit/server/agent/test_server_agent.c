@@ -881,9 +881,9 @@ static void a_comparison_that_is_due_during_another_waits_for_it(void **state)
     assert_true(agent->fetch_again);
 }
 
-static void on_settled(void *host)
+static void on_settled(void *context)
 {
-    ++*(int *)host;
+    ++*(int *)context;
 }
 
 /* After a failover on another host the database here is no primary any more, and its check says so.
@@ -894,7 +894,7 @@ static void who_was_cut_off_is_settled_when_the_catalog_has_what_is_true(void **
     int settled = 0;
 
     fixture->agent->on_settled = on_settled;
-    fixture->agent->host = &settled;
+    fixture->agent->context = &settled;
     settle(fixture);
     assert_int_equal(settled, 1); /* It begins as one that was cut off. */
     must_register_service(fixture, "{\"name\":\"db\",\"check\":{\"tcp\":\"127.0.0.1:1\","

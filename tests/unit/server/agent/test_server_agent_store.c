@@ -78,9 +78,9 @@ static void written(struct fixture *fixture)
     (void)uv_run(&fixture->loop, UV_RUN_DEFAULT);
 }
 
-static void visit(void *host, const json_t *document)
+static void visit(void *context, const json_t *document)
 {
-    struct fixture *fixture = host;
+    struct fixture *fixture = context;
 
     fixture->count++;
     (void)snprintf(fixture->text, sizeof(fixture->text), "%s",

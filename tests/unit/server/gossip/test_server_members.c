@@ -47,10 +47,10 @@ static void on_tick(uv_timer_t *timer)
     (void)timer;
 }
 
-static void on_change(void *host, const struct member *member)
+static void on_change(void *context, const struct member *member)
 {
     assert_true(member->name[0] != '\0');
-    ((struct one *)host)->changes++;
+    ((struct one *)context)->changes++;
 }
 
 static void on_left(void *context)
@@ -58,9 +58,9 @@ static void on_left(void *context)
     ((struct one *)context)->left = true;
 }
 
-static void on_alone(void *host)
+static void on_alone(void *context)
 {
-    ((struct one *)host)->alone = true;
+    ((struct one *)context)->alone = true;
 }
 
 static int setup(void **state)
@@ -99,7 +99,7 @@ static int setup(void **state)
             .timing = {100, 50, 10, 3, 4, 4},
             .on_change = on_change,
             .on_alone = on_alone,
-            .host = one,
+            .context = one,
         };
         one->options.bind_addr = one->options.self.address;
     }

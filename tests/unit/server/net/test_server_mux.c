@@ -31,9 +31,9 @@ static size_t index_of(const struct side *side, const struct mux_channel *channe
     return (size_t)(channel - side->channels);
 }
 
-static struct mux_channel *side_on_open(void *host)
+static struct mux_channel *side_on_open(void *context)
 {
-    struct side *side = host;
+    struct side *side = context;
 
     return side->refuses || side->opened == CHANNELS ? NULL : &side->channels[side->opened++];
 }
@@ -44,9 +44,9 @@ static char byte_at(size_t channel, uint64_t at)
     return (char)(at * 31 + channel * 7 + at / 4099);
 }
 
-static void side_on_data(void *host, struct mux_channel *channel, struct slice bytes)
+static void side_on_data(void *context, struct mux_channel *channel, struct slice bytes)
 {
-    struct side *side = host;
+    struct side *side = context;
     const size_t index = index_of(side, channel);
 
     assert_true(bytes.size > 0);
@@ -62,21 +62,21 @@ static void side_on_data(void *host, struct mux_channel *channel, struct slice b
     }
 }
 
-static void side_on_window(void *host, struct mux_channel *channel)
+static void side_on_window(void *context, struct mux_channel *channel)
 {
-    assert_true(index_of(host, channel) < CHANNELS);
+    assert_true(index_of(context, channel) < CHANNELS);
 }
 
-static void side_on_end(void *host, struct mux_channel *channel, enum mux_end end)
+static void side_on_end(void *context, struct mux_channel *channel, enum mux_end end)
 {
-    struct side *side = host;
+    struct side *side = context;
 
     side->ends[index_of(side, channel)] = (int)end;
 }
 
-static void side_on_go_away(void *host, uint32_t reason)
+static void side_on_go_away(void *context, uint32_t reason)
 {
-    ((struct side *)host)->go_away = reason + 1;
+    ((struct side *)context)->go_away = reason + 1;
 }
 
 static const struct mux_handlers handlers = {

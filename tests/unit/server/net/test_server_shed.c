@@ -62,23 +62,23 @@ static void http_goes_on_after_a_failed_allocation(void **state)
     client_close(&clients[0]);
 }
 
-static void on_up(void *host, struct link *link, const struct link_identity *peer)
+static void on_up(void *context, struct link *link, const struct link_identity *peer)
 {
     (void)link;
     (void)peer;
-    ++*(unsigned *)host;
+    ++*(unsigned *)context;
 }
 
-static void on_down(void *host, struct link *link, const char *reason)
+static void on_down(void *context, struct link *link, const char *reason)
 {
-    (void)host;
+    (void)context;
     (void)link;
     (void)reason;
 }
 
-static void on_frame(void *host, struct link *link, uint8_t type, struct slice payload)
+static void on_frame(void *context, struct link *link, uint8_t type, struct slice payload)
 {
-    (void)host;
+    (void)context;
     (void)link;
     (void)type;
     (void)payload;
@@ -94,7 +94,7 @@ static void links_go_on_after_a_failed_allocation(void **state)
         .id.bytes = {2}, .name = "b", .datacenter = "dc1", .address = "127.0.0.1"};
     unsigned up_count = 0;
     const struct link_handlers handlers = {
-        .host = &up_count, .on_up = on_up, .on_down = on_down, .on_frame = on_frame};
+        .context = &up_count, .on_up = on_up, .on_down = on_down, .on_frame = on_frame};
     struct link_listener *listener = NULL;
     struct port *port = NULL;
     struct link *dialled = NULL;

@@ -58,7 +58,7 @@ struct counted {
 
 static void counted_on_written(struct stream_write *write, int status)
 {
-    struct counted *counted = write->host;
+    struct counted *counted = write->context;
 
     ++*counted->count;
     *counted->status = status;
@@ -73,7 +73,7 @@ static void counted_write(struct stream *stream, size_t from, size_t size, unsig
 
     assert_non_null(counted);
     *counted = (struct counted){
-        .write = {.on_written = counted_on_written, .host = counted},
+        .write = {.on_written = counted_on_written, .context = counted},
         .bytes = pattern_bytes(from, size),
         .count = count,
         .status = status,

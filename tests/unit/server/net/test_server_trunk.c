@@ -33,19 +33,19 @@ struct fixture {
 
 static void on_up(struct trunk *trunk)
 {
-    ((struct side *)trunk_host(trunk))->up = true;
+    ((struct side *)trunk_context(trunk))->up = true;
 }
 
 /* "dc1." or a refusal. */
 static int on_hello(struct trunk *trunk, struct slice bytes)
 {
-    ((struct side *)trunk_host(trunk))->up = true;
+    ((struct side *)trunk_context(trunk))->up = true;
     return bytes.size < 4 ? 0 : memcmp(bytes.data, "dc1.", 4) == 0 ? 4 : -MUX_OTHER_DATACENTER;
 }
 
 static void on_channel(struct trunk *trunk)
 {
-    struct side *side = trunk_host(trunk);
+    struct side *side = trunk_context(trunk);
 
     if (!side->refuses) {
         struct end *end = &side->ends[side->count++];
@@ -58,12 +58,12 @@ static void on_channel(struct trunk *trunk)
 
 static void on_go_away(struct trunk *trunk, uint32_t reason)
 {
-    ((struct side *)trunk_host(trunk))->reason = reason + 1;
+    ((struct side *)trunk_context(trunk))->reason = reason + 1;
 }
 
 static void on_down(struct trunk *trunk, const char *reason)
 {
-    struct side *side = trunk_host(trunk);
+    struct side *side = trunk_context(trunk);
 
     side->down = reason;
     side->trunk = NULL;
@@ -75,9 +75,9 @@ static const struct trunk_handlers handlers = {.on_up = on_up,
                                                .on_go_away = on_go_away,
                                                .on_down = on_down};
 
-static void take(void *host, struct stream *stream)
+static void take(void *context, struct stream *stream)
 {
-    struct fixture *fixture = host;
+    struct fixture *fixture = context;
 
     fixture->server.trunk =
         trunk_take(&fixture->server.trunks, stream, &handlers, &fixture->server);

@@ -32,26 +32,26 @@ struct fixture {
     unsigned ups, frames, failures, peer_downs;
 };
 
-static void on_up(void *host, struct link *link, const struct link_identity *peer)
+static void on_up(void *context, struct link *link, const struct link_identity *peer)
 {
     (void)link;
     (void)peer;
-    ((struct fixture *)host)->ups++;
+    ((struct fixture *)context)->ups++;
 }
 
-static void on_down(void *host, struct link *link, const char *reason)
+static void on_down(void *context, struct link *link, const char *reason)
 {
     (void)link;
     (void)reason;
-    ((struct fixture *)host)->failures++;
+    ((struct fixture *)context)->failures++;
 }
 
-static void on_frame(void *host, struct link *link, uint8_t type, struct slice payload)
+static void on_frame(void *context, struct link *link, uint8_t type, struct slice payload)
 {
     (void)link;
     (void)type;
     (void)payload;
-    ((struct fixture *)host)->frames++;
+    ((struct fixture *)context)->frames++;
 }
 
 static void on_tick(uv_timer_t *timer)
@@ -75,22 +75,22 @@ static uint16_t free_port(void)
     return ntohs(address.sin_port);
 }
 
-static void peers_on_peer_frame(void *host, raft_id from, uint8_t type, struct slice payload)
+static void peers_on_peer_frame(void *context, raft_id from, uint8_t type, struct slice payload)
 {
     (void)from;
-    on_frame(host, NULL, type, payload);
+    on_frame(context, NULL, type, payload);
 }
 
-static void peers_on_peer_up(void *host, raft_id id)
+static void peers_on_peer_up(void *context, raft_id id)
 {
-    (void)host;
+    (void)context;
     (void)id;
 }
 
-static void peers_on_peer_down(void *host, raft_id id)
+static void peers_on_peer_down(void *context, raft_id id)
 {
     (void)id;
-    ((struct fixture *)host)->peer_downs++;
+    ((struct fixture *)context)->peer_downs++;
 }
 
 static const struct link_identity self = {.id.bytes = {1},
@@ -101,7 +101,7 @@ static const struct link_identity self = {.id.bytes = {1},
 
 static void listen_for_peers(struct fixture *fixture)
 {
-    const struct peers_handlers peer_handlers = {.host = fixture,
+    const struct peers_handlers peer_handlers = {.context = fixture,
                                                  .on_frame = peers_on_peer_frame,
                                                  .on_up = peers_on_peer_up,
                                                  .on_down = peers_on_peer_down};
@@ -130,7 +130,7 @@ static int setup(void **state)
                                               .address = "127.0.0.1",
                                               .serf_port = 1,
                                               .server_port = 2};
-    handlers.host = fixture;
+    handlers.context = fixture;
     *state = fixture;
     return 0;
 }

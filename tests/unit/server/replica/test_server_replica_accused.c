@@ -41,9 +41,9 @@ static bool subject_hears_none_against_the_first(struct cluster *cluster)
     return accusers(cluster, cluster->subject, 0) == 0;
 }
 
-static void on_accused(void *host)
+static void on_accused(void *context)
 {
-    ++*(int *)host;
+    ++*(int *)context;
 }
 
 static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
@@ -55,7 +55,7 @@ static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
     (void)state;
     cluster->subject = 2;
     cluster->servers[2].replica->options.on_accused = on_accused;
-    cluster->servers[2].replica->options.host = &told;
+    cluster->servers[2].replica->options.context = &told;
     accuse(cluster, 0, 0, 3);
     accuse(cluster, 1, 0, 1);
     cluster_wait(cluster, all_hear_two_against_the_first);

@@ -41,9 +41,9 @@ static void alone_prepare(struct alone *alone)
     random_bytes(alone->self.id.bytes, UUID_BYTES);
 }
 
-static void on_member(void *host, const struct member *member)
+static void on_member(void *context, const struct member *member)
 {
-    (void)host;
+    (void)context;
     (void)member;
 }
 
@@ -175,9 +175,9 @@ static uint64_t alone_applied(const struct alone *alone, const char *key, bool *
     return index;
 }
 
-static void on_durable(void *host, uint64_t sequence)
+static void on_durable(void *context, uint64_t sequence)
 {
-    (void)host;
+    (void)context;
     (void)sequence;
 }
 

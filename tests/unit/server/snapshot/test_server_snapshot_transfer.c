@@ -43,31 +43,31 @@ static bool fault_hit(void)
     return true;
 }
 
-static ssize_t fault_pwrite(void *host, int fd, const void *data, size_t size, uint64_t offset)
+static ssize_t fault_pwrite(void *context, int fd, const void *data, size_t size, uint64_t offset)
 {
     const bool first = !fault.dead;
     if (fault_hit()) {
         if (first && fault.crash && fault.short_write > 0 && size > (size_t)fault.short_write) {
-            (void)snapshot_ops_default.pwrite(host, fd, data, (size_t)fault.short_write, offset);
+            (void)snapshot_ops_default.pwrite(context, fd, data, (size_t)fault.short_write, offset);
         }
         return -fault.error;
     }
-    return snapshot_ops_default.pwrite(host, fd, data, size, offset);
+    return snapshot_ops_default.pwrite(context, fd, data, size, offset);
 }
 
-static int fault_fsync(void *host, int fd)
+static int fault_fsync(void *context, int fd)
 {
-    return fault_hit() ? -fault.error : snapshot_ops_default.fsync(host, fd);
+    return fault_hit() ? -fault.error : snapshot_ops_default.fsync(context, fd);
 }
 
-static int fault_rename(void *host, int dir_fd, const char *from, const char *to)
+static int fault_rename(void *context, int dir_fd, const char *from, const char *to)
 {
-    return fault_hit() ? -fault.error : snapshot_ops_default.rename(host, dir_fd, from, to);
+    return fault_hit() ? -fault.error : snapshot_ops_default.rename(context, dir_fd, from, to);
 }
 
-static int fault_unlink(void *host, int dir_fd, const char *name)
+static int fault_unlink(void *context, int dir_fd, const char *name)
 {
-    return fault_hit() ? -fault.error : snapshot_ops_default.unlink(host, dir_fd, name);
+    return fault_hit() ? -fault.error : snapshot_ops_default.unlink(context, dir_fd, name);
 }
 
 static struct snapshot_ops ops;

@@ -11,17 +11,17 @@ struct seen {
     struct buffer text;
 };
 
-static void on_created(void *host, const struct session *session)
+static void on_created(void *context, const struct session *session)
 {
-    struct seen *seen = host;
+    struct seen *seen = context;
 
     buffer_printf(&seen->text, "+%u@%llu ", session->id.bytes[0],
                   (unsigned long long)session->create_index);
 }
 
-static void on_ended(void *host, const struct uuid *id, struct slice cause)
+static void on_ended(void *context, const struct uuid *id, struct slice cause)
 {
-    struct seen *seen = host;
+    struct seen *seen = context;
 
     buffer_printf(&seen->text, "-%u %.*s; ", id->bytes[0], (int)cause.size, cause.data);
 }
@@ -99,7 +99,7 @@ static void runner_apply(struct runner *runner, const char *name, bool ok, const
                          const char *seen)
 {
     const struct command_observer observer = {
-        .host = &runner->seen, .session_created = on_created, .session_ended = on_ended};
+        .context = &runner->seen, .session_created = on_created, .session_ended = on_ended};
 
     assert_true(command_valid(buffer_slice(&runner->command)));
     assert_true(command_stamp(runner->command.data, runner->command.size, runner->now_ms));
@@ -417,7 +417,7 @@ static void test_equal_logs_give_equal_states_and_results(void **state)
         encode_random(&command, &seed);
         for (size_t s = 0; s < SERVERS; s++) {
             const struct command_observer observer = {
-                .host = &seen[s], .session_created = on_created, .session_ended = on_ended};
+                .context = &seen[s], .session_created = on_created, .session_ended = on_ended};
             const uint64_t before = fixture_checksum(&fixtures[s].txn);
 
             const int rc = command_apply(&fixtures[s].txn, 1 + index / 500, index,

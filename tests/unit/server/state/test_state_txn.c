@@ -191,11 +191,11 @@ static void keys_change_together_or_not_at_all(void **state)
     fixture_close(&fixture);
 }
 
-static void ended(void *host, const struct uuid *id, struct slice cause)
+static void ended(void *context, const struct uuid *id, struct slice cause)
 {
     (void)id;
     (void)cause;
-    ++*(unsigned *)host;
+    ++*(unsigned *)context;
 }
 
 /* A session that ends in a transaction that is undone is alive: nobody may be told otherwise. */
@@ -209,7 +209,7 @@ static void an_undone_node_delete_ends_no_session(void **state)
     struct session session;
     struct fixture fixture;
     unsigned told = 0;
-    const struct command_observer observer = {.host = &told, .session_ended = ended};
+    const struct command_observer observer = {.context = &told, .session_ended = ended};
 
     (void)state;
     fixture_open(&fixture);

@@ -106,7 +106,7 @@ static void story_init_as(struct story *story, bool observe)
         .timing = GOSSIP_TIMING_LAN,
         .observe = observe,
         .seed = 7,
-        .host = {.context = story, .send = on_send, .call = on_call, .tell = on_tell},
+        .callbacks = {.context = story, .send = on_send, .call = on_call, .tell = on_tell},
     };
 
     *story = (struct story){.now_us = START_US};

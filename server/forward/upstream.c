@@ -11,8 +11,8 @@
 #include "server/base/random.h"
 #include "server/net/hello.h"
 #include "server/net/http_response.h"
+#include "server/net/mux_conn.h"
 #include "server/net/port.h"
-#include "server/net/trunk.h"
 
 #define LOG_MODULE "agent.client.manager"
 #define NS_PER_MS 1000000
@@ -47,7 +47,7 @@ struct upstream_peer {
 struct line {
     LIST_ENTRY(line) entry;
     struct upstream *upstream;
-    struct trunk *trunk;
+    struct mux_conn *mux_conn;
     struct uuid server;
     bool up;
     bool preferred; /* is to take the place of the present one */
@@ -83,7 +83,7 @@ struct upstream_exchange {
 
 struct upstream {
     struct upstream_options options;
-    struct trunks trunks;
+    struct mux_conns mux_conns;
     struct buffer hello;
     struct upstream_peer servers[UPSTREAM_SERVERS_MAX];
     size_t server_count;
@@ -96,7 +96,7 @@ struct upstream {
     uint64_t rebalance_ms;
     char problem[160]; /* of the last connection that could not be made */
     bool freed;
-    bool trunks_closed, timer_closed;
+    bool mux_conns_closed, timer_closed;
 };
 
 /* One for all: what was read is handed over before the next read, on the same thread. */
@@ -181,15 +181,15 @@ static void line_free(struct upstream *upstream, struct line *line)
 /* Its requests fail, and go elsewhere. */
 static void line_end(struct upstream *upstream, struct line *line)
 {
-    trunk_end(line->trunk);
+    mux_conn_end(line->mux_conn);
     line_free(upstream, line);
 }
 
 static void exchange_start(struct upstream_exchange *exchange);
 
-static void line_on_up(struct trunk *trunk)
+static void line_on_up(struct mux_conn *mux_conn)
 {
-    struct line *line = trunk_context(trunk);
+    struct line *line = mux_conn_context(mux_conn);
     struct upstream *upstream = line->upstream;
     struct upstream_peer *server = upstream_find(upstream, &line->server);
     struct upstream_exchange *exchange;
@@ -213,9 +213,9 @@ static void line_on_up(struct trunk *trunk)
     }
 }
 
-static void line_on_go_away(struct trunk *trunk, uint32_t reason)
+static void line_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
 {
-    struct line *line = trunk_context(trunk);
+    struct line *line = mux_conn_context(mux_conn);
     struct upstream *upstream = line->upstream;
     struct upstream_peer *server = upstream_find(upstream, &line->server);
     const uint64_t now_ms = uv_now(upstream->options.loop);
@@ -240,9 +240,9 @@ static void line_on_go_away(struct trunk *trunk, uint32_t reason)
     upstream_look(upstream, 0);
 }
 
-static void line_on_down(struct trunk *trunk, const char *reason)
+static void line_on_down(struct mux_conn *mux_conn, const char *reason)
 {
-    struct line *line = trunk_context(trunk);
+    struct line *line = mux_conn_context(mux_conn);
     struct upstream *upstream = line->upstream;
     struct upstream_peer *server = upstream_find(upstream, &line->server);
 
@@ -260,7 +260,7 @@ static void line_on_down(struct trunk *trunk, const char *reason)
     upstream_look(upstream, 0);
 }
 
-static const struct trunk_handlers line_handlers = {
+static const struct mux_conn_handlers line_handlers = {
     .on_up = line_on_up,
     .on_go_away = line_on_go_away,
     .on_down = line_on_down,
@@ -278,9 +278,10 @@ static void upstream_dial(struct upstream *upstream, const struct upstream_peer 
     line->upstream = upstream;
     line->server = server->id;
     line->preferred = preferred;
-    line->trunk = trunk_connect(&upstream->trunks, (const struct sockaddr *)&server->endpoint,
-                                buffer_slice(&upstream->hello), &line_handlers, line);
-    if (line->trunk == NULL) {
+    line->mux_conn =
+        mux_conn_connect(&upstream->mux_conns, (const struct sockaddr *)&server->endpoint,
+                         buffer_slice(&upstream->hello), &line_handlers, line);
+    if (line->mux_conn == NULL) {
         free(line);
         return;
     }
@@ -501,7 +502,7 @@ static void exchange_start(struct upstream_exchange *exchange)
     const struct line *line = exchange->upstream->line;
 
     if (line == NULL ||
-        !trunk_open(line->trunk, &exchange->stream, &exchange_stream_handlers, exchange)) {
+        !mux_conn_open(line->mux_conn, &exchange->stream, &exchange_stream_handlers, exchange)) {
         exchange->upstream->line = NULL; /* It is full: there will be another one. */
         exchange_wait(exchange);
         return;
@@ -520,7 +521,7 @@ struct upstream_exchange *upstream_open(struct upstream *upstream,
                                         const struct upstream_handlers *handlers, void *context)
 {
     struct upstream_exchange *exchange =
-        trunk_channel_owner(offsetof(struct upstream_exchange, stream));
+        mux_conn_channel_owner(offsetof(struct upstream_exchange, stream));
     struct buffer bytes = {0};
 
     assert(!upstream->freed);
@@ -640,7 +641,7 @@ static bool upstream_end_old(struct upstream *upstream)
 
     for (struct line *line = LIST_FIRST(&upstream->lines); line != NULL; line = next) {
         next = LIST_NEXT(line, entry);
-        if (line->up && line != upstream->line && trunk_channel_count(line->trunk) == 0) {
+        if (line->up && line != upstream->line && mux_conn_channel_count(line->mux_conn) == 0) {
             line_end(upstream, line);
         } else {
             remain = remain || line != upstream->line;
@@ -841,8 +842,8 @@ int upstream_new(const struct upstream_options *options, struct upstream **out, 
     LIST_INIT(&upstream->lines);
     buffer_put_u8(&upstream->hello, PORT_BYTE_AGENT);
     hello_agent_put(&upstream->hello, options->datacenter, options->node_name);
-    trunks_init(&upstream->trunks, options->loop);
-    upstream->trunks.trust = options->trust;
+    mux_conns_init(&upstream->mux_conns, options->loop);
+    upstream->mux_conns.trust = options->trust;
     (void)uv_timer_init(options->loop, &upstream->timer); /* Never fails. */
     upstream->timer.data = upstream;
     uv_unref((uv_handle_t *)&upstream->timer);
@@ -852,18 +853,18 @@ int upstream_new(const struct upstream_options *options, struct upstream **out, 
 
 static void upstream_maybe_free(struct upstream *upstream)
 {
-    if (upstream->trunks_closed && upstream->timer_closed) {
+    if (upstream->mux_conns_closed && upstream->timer_closed) {
         buffer_deinit(&upstream->hello);
         free(upstream);
     }
 }
 
-static void upstream_on_trunks_closed(struct trunks *trunks)
+static void upstream_on_mux_conns_closed(struct mux_conns *mux_conns)
 {
     struct upstream *upstream =
-        (struct upstream *)(void *)((char *)trunks - offsetof(struct upstream, trunks));
+        (struct upstream *)(void *)((char *)mux_conns - offsetof(struct upstream, mux_conns));
 
-    upstream->trunks_closed = true;
+    upstream->mux_conns_closed = true;
     upstream_maybe_free(upstream);
 }
 
@@ -888,7 +889,7 @@ void upstream_free(struct upstream *upstream)
     while (!LIST_EMPTY(&upstream->lines)) {
         line_end(upstream, LIST_FIRST(&upstream->lines));
     }
-    trunks_close(&upstream->trunks, upstream_on_trunks_closed);
+    mux_conns_close(&upstream->mux_conns, upstream_on_mux_conns_closed);
     uv_close((uv_handle_t *)&upstream->timer, upstream_on_timer_closed);
 }
 

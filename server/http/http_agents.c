@@ -24,7 +24,7 @@ enum {
 struct http_agent {
     LIST_ENTRY(http_agent) entry;
     struct http_server *http;
-    struct trunk *trunk;       /* NULL: it is gone */
+    struct mux_conn *mux_conn; /* NULL: it is gone */
     struct http_client client; /* what its requests use together */
     size_t references;         /* of the trunk and of requests */
     char node[256];
@@ -143,9 +143,9 @@ static void agent_adopt(struct http_agent *agent, struct http_conn *conn)
     }
 }
 
-static int agent_on_hello(struct trunk *trunk, struct slice bytes)
+static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
 {
-    struct http_agent *agent = trunk_context(trunk);
+    struct http_agent *agent = mux_conn_context(mux_conn);
     struct hello_agent hello;
     const int size = hello_agent_get(bytes, &hello);
 
@@ -167,45 +167,45 @@ static int agent_on_hello(struct trunk *trunk, struct slice bytes)
     return size;
 }
 
-static void agent_on_channel(struct trunk *trunk)
+static void agent_on_channel(struct mux_conn *mux_conn)
 {
-    struct http_agent *agent = trunk_context(trunk);
+    struct http_agent *agent = mux_conn_context(mux_conn);
     struct http_conn *conn = http_conn_new_channel(agent->http);
 
     if (conn == NULL) {
         return; /* Refused: the agent asks another server. */
     }
-    trunk_accept(trunk, &conn->stream, &http_stream_handlers, conn);
+    mux_conn_accept(mux_conn, &conn->stream, &http_stream_handlers, conn);
     agent_adopt(agent, conn);
 }
 
-static void agent_on_go_away(struct trunk *trunk, uint32_t reason)
+static void agent_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
 {
-    (void)trunk; /* The agent closes when its last request is answered. */
+    (void)mux_conn; /* The agent closes when its last request is answered. */
     (void)reason;
 }
 
-static void agent_on_down(struct trunk *trunk, const char *reason)
+static void agent_on_down(struct mux_conn *mux_conn, const char *reason)
 {
-    struct http_agent *agent = trunk_context(trunk);
+    struct http_agent *agent = mux_conn_context(mux_conn);
 
     if (agent->node[0] != '\0') {
         log_write(LOG_DEBUG, LOG_MODULE, "client agent has gone: node=%s reason=\"%s\"",
                   agent->node, reason);
     }
-    agent->trunk = NULL;
+    agent->mux_conn = NULL;
     LIST_REMOVE(agent, entry);
     agent_release(agent);
 }
 
-static const struct trunk_handlers agent_trunk_handlers = {
+static const struct mux_conn_handlers agent_mux_conn_handlers = {
     .on_hello = agent_on_hello,
     .on_channel = agent_on_channel,
     .on_go_away = agent_on_go_away,
     .on_down = agent_on_down,
 };
 
-static const struct trunk_handlers dialect_trunk_handlers = {
+static const struct mux_conn_handlers dialect_mux_conn_handlers = {
     .on_channel = agent_on_channel,
     .on_go_away = agent_on_go_away,
     .on_down = agent_on_down,
@@ -228,9 +228,9 @@ void http_server_take(struct http_server *http, struct stream *stream,
         stream_address_bytes(&from, agent->client.address);
     }
     if (dialect == NULL || dialect->multiplexed) {
-        agent->trunk =
-            trunk_take(&http->trunks, stream,
-                       dialect == NULL ? &agent_trunk_handlers : &dialect_trunk_handlers, agent);
+        agent->mux_conn = mux_conn_take(
+            &http->mux_conns, stream,
+            dialect == NULL ? &agent_mux_conn_handlers : &dialect_mux_conn_handlers, agent);
     } else if ((conn = http_conn_new(http)) != NULL) {
         if (stream_take(&conn->stream, stream, &http_stream_handlers, conn) == 0) {
             agent_adopt(agent, conn);
@@ -238,7 +238,7 @@ void http_server_take(struct http_server *http, struct stream *stream,
             http_conn_close(conn);
         }
     }
-    if (agent->trunk != NULL) {
+    if (agent->mux_conn != NULL) {
         LIST_INSERT_HEAD(&http->agents, agent, entry);
     } else {
         agent_release(agent);
@@ -258,7 +258,7 @@ static void agents_go_away(struct http_server *http)
     LIST_FOREACH(agent, &http->agents, entry)
     {
         if (agent->dialect == NULL) {
-            trunk_go_away(agent->trunk);
+            mux_conn_go_away(agent->mux_conn);
         }
     }
 }
@@ -302,7 +302,7 @@ void http_server_serve_agents(struct http_server *http, struct port *port)
     (void)uv_timer_init(http->loop, &http->agents_timer); /* Never fails, nor does the start. */
     http->agents_timer.data = http;
     (void)uv_timer_start(&http->agents_timer, agents_on_timer, AGENTS_TICK_MS, AGENTS_TICK_MS);
-    trunks_init(&http->trunks, http->loop);
+    mux_conns_init(&http->mux_conns, http->loop);
     port_serve(port, PORT_BYTE_AGENT, agents_take, http);
 }
 
@@ -325,16 +325,16 @@ void http_agents_hang_up(struct http_server *http)
         next = LIST_NEXT(agent, entry);
         if (agent->dialect != NULL) {
             LIST_REMOVE(agent, entry);
-            trunk_end(agent->trunk);
+            mux_conn_end(agent->mux_conn);
             agent_release(agent);
         }
     }
 }
 
-static void agents_on_closed(struct trunks *trunks)
+static void agents_on_closed(struct mux_conns *mux_conns)
 {
     struct http_server *http =
-        (struct http_server *)(void *)((char *)trunks - offsetof(struct http_server, trunks));
+        (struct http_server *)(void *)((char *)mux_conns - offsetof(struct http_server, mux_conns));
 
     http->handles--;
     http_server_maybe_free(http);
@@ -357,9 +357,9 @@ void http_agents_close(struct http_server *http)
     }
     while ((agent = LIST_FIRST(&http->agents)) != NULL) {
         LIST_REMOVE(agent, entry);
-        trunk_end(agent->trunk);
+        mux_conn_end(agent->mux_conn);
         agent_release(agent);
     }
     uv_close((uv_handle_t *)&http->agents_timer, agents_on_timer_closed);
-    trunks_close(&http->trunks, agents_on_closed);
+    mux_conns_close(&http->mux_conns, agents_on_closed);
 }

@@ -166,7 +166,7 @@ struct http_conn *http_conn_new(struct http_server *http)
 
 struct http_conn *http_conn_new_channel(struct http_server *http)
 {
-    return conn_init(http, trunk_channel_owner(offsetof(struct http_conn, stream)));
+    return conn_init(http, mux_conn_channel_owner(offsetof(struct http_conn, stream)));
 }
 
 void http_request_hold(struct http_request *request)
@@ -309,7 +309,7 @@ void http_conn_next(struct http_conn *conn)
         http_conn_close(conn);
         return;
     }
-    if (conn->call != NULL && conn->stream.trunk != NULL) {
+    if (conn->call != NULL && conn->stream.mux_conn != NULL) {
         conn->deadline_ms = UINT64_MAX; /* Consul's agent would use a closed channel, and fail. */
     } else {
         http_conn_set_deadline(conn, HTTP_IDLE_TIMEOUT_MS);

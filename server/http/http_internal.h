@@ -9,8 +9,8 @@
 
 #include "server/http/http.h"
 #include "server/http/http_gzip.h"
+#include "server/net/mux_conn.h"
 #include "server/net/stream.h"
-#include "server/net/trunk.h"
 
 enum {
     HTTP_READ_BYTES = 16 * 1024,       /* one read, and the size of a recycled buffer */
@@ -304,7 +304,7 @@ struct http_server {
     uv_timer_t agents_timer;
     unsigned leaderless_s; /* for how long this server has not known a leader */
     struct port *port;     /* NULL: takes no more of them */
-    struct trunks trunks;
+    struct mux_conns mux_conns;
     LIST_HEAD(, http_agent) agents;
 
     bool draining;

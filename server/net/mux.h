@@ -2,7 +2,7 @@
 #define SERVER_NET_MUX_H
 
 /* Many channels on one connection: yamux, as Consul speaks it. Pure: bytes go in, and events and
- * the bytes to send come out. trunk.h runs it on a socket.
+ * the bytes to send come out. mux_conn.h runs it on a socket.
  *
  * A frame has 12 bytes, big-endian: version 0, type, flags, channel, length; behind a data frame
  * follow as many bytes. Each direction of a channel has a window: nobody sends more than the other

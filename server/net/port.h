@@ -28,7 +28,7 @@ enum {
     PORT_BYTE_SNAPSHOT = 5, /* and its way of saving and restoring */
     PORT_BYTE_KEY = 'K',    /* the same by the gossip key; within TLS: tls_prove's mark */
     PORT_BYTE_LINK = 'P',   /* link.h: between servers */
-    PORT_BYTE_AGENT = 'A',  /* trunk.h: a client agent's requests */
+    PORT_BYTE_AGENT = 'A',  /* mux_conn.h: a client agent's requests */
 };
 
 /* How agents know each other on this port. It may change between two turns of the loop. */

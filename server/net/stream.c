@@ -10,8 +10,8 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "server/net/mux_conn.h"
 #include "server/net/tls.h"
-#include "server/net/trunk.h"
 
 enum {
     STREAM_CIPHER_BYTES = 64 * 1024, /* read at once, in TLS; */
@@ -129,8 +129,8 @@ void stream_close(struct stream *stream)
     }
     stream->open = false;
     stream->closing = true;
-    if (stream->trunk != NULL) {
-        trunk_channel_close(stream);
+    if (stream->mux_conn != NULL) {
+        mux_conn_channel_close(stream);
     } else {
         uv_close(&stream->uv.handle, stream_on_closed);
     }
@@ -224,8 +224,8 @@ int stream_try_write(struct stream *stream, const uv_buf_t *parts, unsigned coun
         }
         return rc;
     }
-    if (stream->trunk != NULL) {
-        return trunk_channel_try_write(stream, parts, count);
+    if (stream->mux_conn != NULL) {
+        return mux_conn_channel_try_write(stream, parts, count);
     }
     if (stream->tls == NULL) {
         return uv_try_write(&stream->uv.stream, parts, count);
@@ -252,8 +252,8 @@ int stream_write(struct stream *stream, struct stream_write *write, const uv_buf
     struct buffer cipher = {0};
 
     assert(stream->open);
-    if (stream->trunk != NULL) {
-        return trunk_channel_write(stream, write, parts, count);
+    if (stream->mux_conn != NULL) {
+        return mux_conn_channel_write(stream, write, parts, count);
     }
     if (stream->tls == NULL) {
         write->uv.socket.data = write;
@@ -286,14 +286,15 @@ int stream_send(struct stream *stream, struct buffer *bytes)
         buffer_deinit(bytes);
         return 0;
     }
-    return stream->trunk != NULL ? trunk_channel_send(stream, bytes) : stream_put(stream, bytes);
+    return stream->mux_conn != NULL ? mux_conn_channel_send(stream, bytes)
+                                    : stream_put(stream, bytes);
 }
 
 size_t stream_queue_bytes(const struct stream *stream)
 {
-    return !stream->open           ? 0
-           : stream->trunk != NULL ? trunk_channel_queue_bytes(stream)
-                                   : uv_stream_get_write_queue_size(&stream->uv.stream);
+    return !stream->open              ? 0
+           : stream->mux_conn != NULL ? mux_conn_channel_queue_bytes(stream)
+                                      : uv_stream_get_write_queue_size(&stream->uv.stream);
 }
 
 static void stream_on_shutdown(uv_shutdown_t *request, int status)
@@ -311,8 +312,8 @@ int stream_shutdown(struct stream *stream)
     if (!stream->open) {
         return 0;
     }
-    if (stream->trunk != NULL) {
-        trunk_channel_shutdown(stream);
+    if (stream->mux_conn != NULL) {
+        mux_conn_channel_shutdown(stream);
         return 0;
     }
     if (stream->secure) {
@@ -416,8 +417,8 @@ int stream_read_start(struct stream *stream)
         return 0;
     }
     stream->reading = true;
-    if (stream->trunk != NULL) {
-        trunk_channel_read_start(stream);
+    if (stream->mux_conn != NULL) {
+        mux_conn_channel_read_start(stream);
         return 0;
     }
     const int rc = uv_read_start(&stream->uv.stream, stream_on_alloc, stream_on_read);
@@ -432,7 +433,7 @@ int stream_read_start(struct stream *stream)
 void stream_read_stop(struct stream *stream)
 {
     stream->reading = false;
-    if (stream->open && stream->trunk == NULL) {
+    if (stream->open && stream->mux_conn == NULL) {
         (void)uv_read_stop(&stream->uv.stream); /* Never fails. */
     }
 }
@@ -470,7 +471,7 @@ int stream_peer(const struct stream *stream, struct sockaddr_storage *out)
 {
     int size = sizeof(*out);
 
-    return stream->open && stream->trunk == NULL && stream->uv.handle.type == UV_TCP
+    return stream->open && stream->mux_conn == NULL && stream->uv.handle.type == UV_TCP
                ? uv_tcp_getpeername(&stream->uv.tcp, (struct sockaddr *)out, &size)
                : UV_ENOTCONN;
 }
@@ -489,8 +490,8 @@ int stream_descriptor(const struct stream *stream)
 {
     uv_os_fd_t fd;
 
-    return stream->open && stream->trunk == NULL && uv_fileno(&stream->uv.handle, &fd) == 0 ? fd
-                                                                                            : -1;
+    return stream->open && stream->mux_conn == NULL && uv_fileno(&stream->uv.handle, &fd) == 0 ? fd
+                                                                                               : -1;
 }
 
 void stream_watch_peer(struct stream *stream, unsigned unacknowledged_ms, unsigned keepalive_s)

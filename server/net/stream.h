@@ -2,8 +2,8 @@
 #define SERVER_NET_STREAM_H
 
 /* A connection, as all protocols of the server see it: bytes in order, over TCP or a Unix socket,
- * in TLS or plain; or a channel, one of many on one connection (trunk.h). TLS is a layer inside of
- * the stream: its owner makes it secure with one call, and reads and writes as before.
+ * in TLS or plain; or a channel, one of many on one connection (mux_conn.h). TLS is a layer inside
+ * of the stream: its owner makes it secure with one call, and reads and writes as before.
  *
  * A stream is a part of its owner's memory, which must live until on_close. All functions: loop
  * thread only; negative results are libuv's codes.
@@ -24,7 +24,7 @@ enum { STREAM_PARTS_MAX = 4 }; /* of one write to a channel */
 
 struct stream;
 struct tls;
-struct trunk;
+struct mux_conn;
 
 /* None is called from inside a function of this header; each may close the stream. After an error
  * the stream is still to be closed. */
@@ -58,7 +58,7 @@ struct stream_write {
     void *context; /* the owner's */
 };
 
-/* What a channel has in place of a socket: trunk.c's alone. */
+/* What a channel has in place of a socket: mux_conn.c's alone. */
 struct stream_channel {
     struct mux_channel mux;
     TAILQ_ENTRY(stream) turn;                     /* in one of the trunk's lists */
@@ -85,7 +85,7 @@ struct stream {
     void *context; /* the owner's */
     struct tls *tls;
     struct stream_lease *lease; /* NULL: nobody counts */
-    struct trunk *trunk;        /* the connection that a channel is on; NULL: a socket */
+    struct mux_conn *mux_conn;  /* the connection that a channel is on; NULL: a socket */
     bool open;                  /* has a socket, and is not being closed */
     bool closing;               /* on_close is to come */
     bool secure;                /* the TLS handshake is over */

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "server/net/hello.h"
-#include "server/net/trunk.c" /* for its static input functions */
+#include "server/net/mux_conn.c" /* for its static input functions */
 
 enum { CHANNELS = 32 };
 
@@ -62,73 +62,73 @@ static void on_close(struct stream *stream)
 static const struct stream_handlers stream_handlers = {
     .on_alloc = on_alloc, .on_read = on_read, .on_close = on_close};
 
-static int on_hello(struct trunk *trunk, struct slice bytes)
+static int on_hello(struct mux_conn *mux_conn, struct slice bytes)
 {
     struct hello_agent hello;
     const int size = hello_agent_get(bytes, &hello);
 
-    (void)trunk;
+    (void)mux_conn;
     assert(size <= (int)bytes.size);
     assert(size <= 0 || (hello.datacenter.size > 0 && hello.node.size > 0));
     return size < 0 ? -MUX_BAD_HELLO : size;
 }
 
-static void on_channel(struct trunk *trunk)
+static void on_channel(struct mux_conn *mux_conn)
 {
     for (size_t i = 0; i < CHANNELS; i++) {
         if (!channels[i].used) {
             channels[i].used = true;
-            trunk_accept(trunk, &channels[i].stream, &stream_handlers, &channels[i]);
+            mux_conn_accept(mux_conn, &channels[i].stream, &stream_handlers, &channels[i]);
             (void)stream_read_start(&channels[i].stream);
             return;
         }
     }
 }
 
-static void on_go_away(struct trunk *trunk, uint32_t reason)
+static void on_go_away(struct mux_conn *mux_conn, uint32_t reason)
 {
-    (void)trunk;
+    (void)mux_conn;
     (void)reason;
 }
 
-static void on_down(struct trunk *trunk, const char *reason)
+static void on_down(struct mux_conn *mux_conn, const char *reason)
 {
-    (void)trunk;
+    (void)mux_conn;
     assert(reason != NULL);
 }
 
-static void on_closed(struct trunks *trunks)
+static void on_closed(struct mux_conns *mux_conns)
 {
-    (void)trunks;
+    (void)mux_conns;
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    static const struct trunk_handlers handlers = {.on_hello = on_hello,
-                                                   .on_channel = on_channel,
-                                                   .on_go_away = on_go_away,
-                                                   .on_down = on_down};
+    static const struct mux_conn_handlers handlers = {.on_hello = on_hello,
+                                                      .on_channel = on_channel,
+                                                      .on_go_away = on_go_away,
+                                                      .on_down = on_down};
     const size_t piece = size == 0 ? 1 : (size_t)data[0] + 1;
-    struct trunks trunks;
+    struct mux_conns mux_conns;
     uv_loop_t loop;
 
     if (uv_loop_init(&loop) != 0) {
         abort();
     }
-    trunks_init(&trunks, &loop);
-    struct trunk *trunk = trunk_new(&trunks, false, &handlers, NULL);
+    mux_conns_init(&mux_conns, &loop);
+    struct mux_conn *mux_conn = mux_conn_new(&mux_conns, false, &handlers, NULL);
 
-    assert(trunk != NULL);
-    trunk->stream.context = trunk;
-    trunk->closed = true; /* There is no socket to wait for. */
-    trunk_set_state(trunk, TRUNK_HELLO);
-    for (size_t at = 1; at < size && trunk->state != TRUNK_DOWN; at += piece) {
+    assert(mux_conn != NULL);
+    mux_conn->stream.context = mux_conn;
+    mux_conn->closed = true; /* There is no socket to wait for. */
+    mux_conn_set_state(mux_conn, MUX_CONN_HELLO);
+    for (size_t at = 1; at < size && mux_conn->state != MUX_CONN_DOWN; at += piece) {
         const size_t count = size - at < piece ? size - at : piece;
 
-        memcpy(trunk_input, data + at, count);
-        trunk_on_read(&trunk->stream, (ssize_t)count);
-        if (trunk->due) {
-            trunk_take_turn(trunk);
+        memcpy(mux_conn_input, data + at, count);
+        mux_conn_on_read(&mux_conn->stream, (ssize_t)count);
+        if (mux_conn->due) {
+            mux_conn_take_turn(mux_conn);
         }
         for (size_t i = 0; i < CHANNELS && data[0] % 2 == 0; i++) {
             if (channels[i].used && channels[i].stream.open && !channels[i].stream.reading) {
@@ -136,7 +136,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
             }
         }
     }
-    trunks_close(&trunks, on_closed);
+    mux_conns_close(&mux_conns, on_closed);
     for (size_t i = 0; i < CHANNELS; i++) {
         if (channels[i].used) {
             stream_close(&channels[i].stream);

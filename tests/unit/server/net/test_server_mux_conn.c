@@ -9,15 +9,15 @@
 
 #include <cmocka.h>
 
+#include "server/net/mux_conn.c" /* for its clock */
 #include "server/net/port.h"
-#include "server/net/trunk.c" /* for its clock */
 #include "tests/unit/support/stream_fixture.h"
 
 enum { CHANNELS = 20, LONG_BYTES = 1500 * 1000 };
 
 struct side {
-    struct trunks trunks;
-    struct trunk *trunk;
+    struct mux_conns mux_conns;
+    struct mux_conn *mux_conn;
     struct end ends[CHANNELS];
     size_t count;
     bool up, refuses, closed;
@@ -31,57 +31,57 @@ struct fixture {
     struct side client, server;
 };
 
-static void on_up(struct trunk *trunk)
+static void on_up(struct mux_conn *mux_conn)
 {
-    ((struct side *)trunk_context(trunk))->up = true;
+    ((struct side *)mux_conn_context(mux_conn))->up = true;
 }
 
 /* "dc1." or a refusal. */
-static int on_hello(struct trunk *trunk, struct slice bytes)
+static int on_hello(struct mux_conn *mux_conn, struct slice bytes)
 {
-    ((struct side *)trunk_context(trunk))->up = true;
+    ((struct side *)mux_conn_context(mux_conn))->up = true;
     return bytes.size < 4 ? 0 : memcmp(bytes.data, "dc1.", 4) == 0 ? 4 : -MUX_OTHER_DATACENTER;
 }
 
-static void on_channel(struct trunk *trunk)
+static void on_channel(struct mux_conn *mux_conn)
 {
-    struct side *side = trunk_context(trunk);
+    struct side *side = mux_conn_context(mux_conn);
 
     if (!side->refuses) {
         struct end *end = &side->ends[side->count++];
 
         end->room_bytes = ROOM_BYTES;
-        trunk_accept(trunk, &end->stream, &end_handlers, end);
+        mux_conn_accept(mux_conn, &end->stream, &end_handlers, end);
         assert_int_equal(stream_read_start(&end->stream), 0);
     }
 }
 
-static void on_go_away(struct trunk *trunk, uint32_t reason)
+static void on_go_away(struct mux_conn *mux_conn, uint32_t reason)
 {
-    ((struct side *)trunk_context(trunk))->reason = reason + 1;
+    ((struct side *)mux_conn_context(mux_conn))->reason = reason + 1;
 }
 
-static void on_down(struct trunk *trunk, const char *reason)
+static void on_down(struct mux_conn *mux_conn, const char *reason)
 {
-    struct side *side = trunk_context(trunk);
+    struct side *side = mux_conn_context(mux_conn);
 
     side->down = reason;
-    side->trunk = NULL;
+    side->mux_conn = NULL;
 }
 
-static const struct trunk_handlers handlers = {.on_up = on_up,
-                                               .on_hello = on_hello,
-                                               .on_channel = on_channel,
-                                               .on_go_away = on_go_away,
-                                               .on_down = on_down};
+static const struct mux_conn_handlers handlers = {.on_up = on_up,
+                                                  .on_hello = on_hello,
+                                                  .on_channel = on_channel,
+                                                  .on_go_away = on_go_away,
+                                                  .on_down = on_down};
 
 static void take(void *context, struct stream *stream)
 {
     struct fixture *fixture = context;
 
-    fixture->server.trunk =
-        trunk_take(&fixture->server.trunks, stream, &handlers, &fixture->server);
-    assert_non_null(fixture->server.trunk);
+    fixture->server.mux_conn =
+        mux_conn_take(&fixture->server.mux_conns, stream, &handlers, &fixture->server);
+    assert_non_null(fixture->server.mux_conn);
 }
 
 static void dial(struct fixture *fixture, const char *hello)
@@ -89,9 +89,10 @@ static void dial(struct fixture *fixture, const char *hello)
     struct sockaddr_storage address;
 
     assert_int_equal(stream_address("127.0.0.1", port_number(fixture->port), &address), 0);
-    fixture->client.trunk = trunk_connect(&fixture->client.trunks, (struct sockaddr *)&address,
-                                          slice_from_text(hello), &handlers, &fixture->client);
-    assert_non_null(fixture->client.trunk);
+    fixture->client.mux_conn =
+        mux_conn_connect(&fixture->client.mux_conns, (struct sockaddr *)&address,
+                         slice_from_text(hello), &handlers, &fixture->client);
+    assert_non_null(fixture->client.mux_conn);
 }
 
 static struct fixture *fixture_open(const char *hello)
@@ -101,8 +102,8 @@ static struct fixture *fixture_open(const char *hello)
 
     assert_non_null(fixture);
     assert_int_equal(uv_loop_init(&fixture->loop), 0);
-    trunks_init(&fixture->client.trunks, &fixture->loop);
-    trunks_init(&fixture->server.trunks, &fixture->loop);
+    mux_conns_init(&fixture->client.mux_conns, &fixture->loop);
+    mux_conns_init(&fixture->server.mux_conns, &fixture->loop);
     assert_int_equal(port_new(&fixture->loop, "127.0.0.1", 0, &fixture->port, &err), 0);
     port_serve(fixture->port, 'A', take, fixture);
     dial(fixture, hello);
@@ -111,11 +112,11 @@ static struct fixture *fixture_open(const char *hello)
     return fixture;
 }
 
-static void on_trunks_closed(struct trunks *trunks)
+static void on_mux_conns_closed(struct mux_conns *mux_conns)
 {
-    struct side *side = (struct side *)(void *)trunks;
+    struct side *side = (struct side *)(void *)mux_conns;
 
-    static_assert(offsetof(struct side, trunks) == 0, "the cast above");
+    static_assert(offsetof(struct side, mux_conns) == 0, "the cast above");
     side->closed = true;
 }
 
@@ -124,7 +125,7 @@ static void fixture_close(struct fixture *fixture)
     struct side *sides[] = {&fixture->client, &fixture->server};
 
     for (size_t i = 0; i < 2; i++) {
-        trunks_close(&sides[i]->trunks, on_trunks_closed);
+        mux_conns_close(&sides[i]->mux_conns, on_mux_conns_closed);
         for (size_t j = 0; j < sides[i]->count; j++) {
             stream_close(&sides[i]->ends[j].stream);
         }
@@ -147,7 +148,7 @@ static struct end *open_channel(struct side *side)
     struct end *end = &side->ends[side->count++];
 
     end->room_bytes = ROOM_BYTES;
-    assert_true(trunk_open(side->trunk, &end->stream, &end_handlers, end));
+    assert_true(mux_conn_open(side->mux_conn, &end->stream, &end_handlers, end));
     assert_int_equal(stream_read_start(&end->stream), 0);
     return end;
 }
@@ -222,7 +223,7 @@ static void test_slow_reader_holds_up_itself_alone(void **state)
     loop_until(&fixture->loop, fast->in.size == LONG_BYTES);
     check_long(fast, 1);
     assert_int_equal(slow->in.size, 0);
-    assert_true(client->trunk->held_bytes <= MUX_WINDOW_BYTES);
+    assert_true(client->mux_conn->held_bytes <= MUX_WINDOW_BYTES);
     assert_true(stream_queue_bytes(&server->ends[0].stream) >= LONG_BYTES - MUX_WINDOW_BYTES);
     slow->stops = true; /* Once in a while, too. */
     while (slow->in.size < LONG_BYTES) {
@@ -232,7 +233,7 @@ static void test_slow_reader_holds_up_itself_alone(void **state)
         loop_until(&fixture->loop, slow->in.size > before);
     }
     check_long(slow, 0);
-    assert_int_equal(client->trunk->held_bytes, 0);
+    assert_int_equal(client->mux_conn->held_bytes, 0);
     fixture_close(fixture);
 }
 
@@ -267,9 +268,9 @@ static void test_ends_are_told_apart(void **state)
     loop_until(&fixture->loop, refused->status != 0);
     assert_int_equal(refused->status, UV_ECONNREFUSED);
 
-    trunk_go_away(server->trunk);
+    mux_conn_go_away(server->mux_conn);
     loop_until(&fixture->loop, client->reason == MUX_STOPPING + 1);
-    assert_false(trunk_open(client->trunk, &late, &end_handlers, NULL));
+    assert_false(mux_conn_open(client->mux_conn, &late, &end_handlers, NULL));
     fixture_close(fixture);
 }
 
@@ -286,8 +287,8 @@ static void test_channels_fail_with_their_connection(void **state)
     stream_read_stop(&complete->stream);
     send_text(&server->ends[0], "all of it");
     assert_int_equal(stream_shutdown(&server->ends[0].stream), 0);
-    loop_until(&fixture->loop, client->trunk->held_bytes > 0);
-    trunk_end(server->trunk);
+    loop_until(&fixture->loop, client->mux_conn->held_bytes > 0);
+    mux_conn_end(server->mux_conn);
     loop_until(&fixture->loop, client->down != NULL && waiting->status != 0);
     assert_int_equal(waiting->status, UV_ECONNRESET);
     /* What had come whole is still there. */
@@ -306,7 +307,7 @@ static void test_refused_hello_is_explained(void **state)
     loop_until(&fixture->loop, fixture->client.reason != 0);
     assert_int_equal(fixture->client.reason, MUX_OTHER_DATACENTER + 1);
     assert_int_equal(fixture->server.count, 0);
-    trunk_end(fixture->client.trunk);
+    mux_conn_end(fixture->client.mux_conn);
     loop_until(&fixture->loop, fixture->server.down != NULL);
     fixture_close(fixture);
 }
@@ -321,16 +322,17 @@ static void test_silent_peer_is_left(void **state)
     (void)state;
     (void)open_channel(client);
     loop_until(&fixture->loop, fixture->server.count == 1);
-    trunk_tick(client->trunk, now_ms + TRUNK_SILENT_MS + 50, false);
-    assert_true(client->trunk->asked_ms != 0);
-    loop_until(&fixture->loop, client->trunk->asked_ms == 0); /* It has answered. */
+    mux_conn_tick(client->mux_conn, now_ms + MUX_CONN_SILENT_MS + 50, false);
+    assert_true(client->mux_conn->asked_ms != 0);
+    loop_until(&fixture->loop, client->mux_conn->asked_ms == 0); /* It has answered. */
 
-    stream_read_stop(&fixture->server.trunk->stream);
-    trunk_tick(client->trunk, now_ms + 10000, false);
-    trunk_tick(client->trunk, now_ms + 10000 + TRUNK_ANSWER_MS, true); /* We were stopped. */
-    trunk_tick(client->trunk, now_ms + 9999 + 2 * TRUNK_ANSWER_MS, false);
+    stream_read_stop(&fixture->server.mux_conn->stream);
+    mux_conn_tick(client->mux_conn, now_ms + 10000, false);
+    mux_conn_tick(client->mux_conn, now_ms + 10000 + MUX_CONN_ANSWER_MS,
+                  true); /* We were stopped. */
+    mux_conn_tick(client->mux_conn, now_ms + 9999 + 2 * MUX_CONN_ANSWER_MS, false);
     assert_null(client->down);
-    trunk_tick(client->trunk, now_ms + 10000 + 2 * TRUNK_ANSWER_MS, false);
+    mux_conn_tick(client->mux_conn, now_ms + 10000 + 2 * MUX_CONN_ANSWER_MS, false);
     assert_string_equal(client->down, "does not answer");
     loop_until(&fixture->loop, client->ends[0].status == UV_ECONNRESET);
     fixture_close(fixture);
@@ -343,8 +345,8 @@ static void test_connection_that_cannot_be_made(void **state)
 
     (void)state;
     assert_int_equal(stream_address("127.0.0.1", 1, &address), 0);
-    assert_non_null(trunk_connect(&fixture->client.trunks, (struct sockaddr *)&address, SLICE_EMPTY,
-                                  &handlers, &fixture->client));
+    assert_non_null(mux_conn_connect(&fixture->client.mux_conns, (struct sockaddr *)&address,
+                                     SLICE_EMPTY, &handlers, &fixture->client));
     assert_null(fixture->client.down);
     loop_until(&fixture->loop, fixture->client.down != NULL);
     assert_string_equal(fixture->client.down, "connection refused");

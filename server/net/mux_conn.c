@@ -1,0 +1,978 @@
+#include "server/net/mux_conn.h"
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "server/base/duration.h"
+#include "server/base/random.h"
+#include "server/net/port.h"
+
+enum {
+    MUX_CONN_READ_BYTES = 64 * 1024,
+    MUX_CONN_KEEP_BYTES = 4096,         /* of memory for output that an idle connection keeps */
+    MUX_CONN_UNACKNOWLEDGED_MS = 10000, /* as LINK_UNACKNOWLEDGED_MS */
+    MUX_CONN_KEEPALIVE_S = 15,
+};
+
+enum mux_conn_state {
+    MUX_CONN_CONNECTING,
+    MUX_CONN_HELLO,    /* waits for it, or for the answer to ours */
+    MUX_CONN_UP,       /* frames go back and forth */
+    MUX_CONN_REFUSING, /* has said why, and drops what comes until the other side closes */
+    MUX_CONN_DOWN,     /* the socket is closed; channels may still have to be */
+};
+
+TAILQ_HEAD(stream_list, stream);
+
+struct mux_conn {
+    struct mux_conns *owner;
+    LIST_ENTRY(mux_conn) entry;
+    TAILQ_ENTRY(mux_conn) turn;
+    bool due; /* in owner->due */
+    enum mux_conn_state state;
+    const struct mux_conn_handlers *handlers; /* NULL: nobody is told any more */
+    void *context;
+    struct stream stream;
+    bool closed;               /* the stream */
+    const char *failure;       /* found in a call from outside: told in the trunk's turn */
+    struct buffer hello;       /* what came of it */
+    struct buffer flying;      /* on its way, */
+    struct stream_write write; /* by this */
+    bool writing;
+    bool wrote; /* since the last tick */
+    struct mux mux;
+    struct stream_list turns;   /* channels to be called back */
+    struct stream_list blocked; /* channels that could send if there were room */
+    struct stream *accepted;    /* by on_channel */
+    size_t stream_count;        /* channels whose on_close is to come */
+    size_t held_bytes;          /* that came for channels whose owners do not read */
+    uint64_t since_ms;          /* of the state */
+    uint64_t heard_ms;          /* when a byte came last */
+    uint64_t asked_ms;          /* when the other side was asked; 0: it need not answer */
+};
+
+/* One for all: what was read is handled before the next read, on the same thread. */
+static char mux_conn_input[MUX_CONN_READ_BYTES];
+
+static void mux_conns_on_prepare(uv_prepare_t *prepare);
+
+/* The trunk has something to do before the loop waits. */
+static void mux_conn_set_due(struct mux_conn *conn)
+{
+    if (!conn->due) {
+        conn->due = true;
+        TAILQ_INSERT_TAIL(&conn->owner->due, conn, turn);
+        (void)uv_prepare_start(&conn->owner->prepare, mux_conns_on_prepare); /* Never fails. */
+    }
+}
+
+/* --- channels --- */
+
+static struct stream *stream_from(struct mux_channel *mux)
+{
+    static_assert(offsetof(struct stream_channel, mux) == 0, "the cast below");
+    return (struct stream *)(void *)((char *)mux - offsetof(struct stream, uv));
+}
+
+static void channel_leave_list(struct stream *stream)
+{
+    struct stream_channel *channel = &stream->uv.channel;
+
+    if (channel->due) {
+        TAILQ_REMOVE(&stream->mux_conn->turns, stream, uv.channel.turn);
+    } else if (channel->blocked) {
+        TAILQ_REMOVE(&stream->mux_conn->blocked, stream, uv.channel.turn);
+    }
+    channel->due = false;
+    channel->blocked = false;
+}
+
+/* Its owner is to be called back, or it may be able to write. */
+static void channel_set_due(struct stream *stream)
+{
+    if (!stream->uv.channel.due) {
+        channel_leave_list(stream);
+        stream->uv.channel.due = true;
+        TAILQ_INSERT_TAIL(&stream->mux_conn->turns, stream, uv.channel.turn);
+        mux_conn_set_due(stream->mux_conn);
+    }
+}
+
+static void channel_init(struct mux_conn *conn, struct stream *stream,
+                         const struct stream_handlers *handlers, void *context)
+{
+    memset(stream, 0, STREAM_CHANNEL_BYTES);
+    stream->handlers = handlers;
+    stream->context = context;
+    stream->mux_conn = conn;
+    stream->open = true;
+    STAILQ_INIT(&stream->uv.channel.written);
+    STAILQ_INIT(&stream->uv.channel.writing);
+    conn->stream_count++;
+}
+
+static void channel_free_held(struct stream *stream, struct buffer *held)
+{
+    if (held != NULL) {
+        stream->mux_conn->held_bytes -= held->size;
+        buffer_deinit(held);
+        free(held);
+    }
+}
+
+static void channel_drop_held(struct stream *stream)
+{
+    channel_free_held(stream, stream->uv.channel.held);
+    stream->uv.channel.held = NULL;
+}
+
+/* All that is not sent fails. */
+static void channel_fail_writes(struct stream_channel *channel, int status)
+{
+    struct stream_write *write;
+
+    STAILQ_FOREACH(write, &channel->writing, uv.channel.next)
+    {
+        write->uv.channel.status = status;
+    }
+    STAILQ_CONCAT(&channel->written, &channel->writing);
+}
+
+/* The other side has given the channel up, or is gone. */
+static void channel_break(struct stream *stream, int error)
+{
+    struct stream_channel *channel = &stream->uv.channel;
+
+    if (!stream->open || channel->error != 0) {
+        return;
+    }
+    channel->error = (short)error;
+    channel_fail_writes(channel, error);
+    if (!channel->ended) { /* Else all has come, and can still be read. */
+        channel_drop_held(stream);
+    }
+    channel_set_due(stream);
+}
+
+/* How much the connection takes now. */
+static size_t mux_conn_room(const struct mux_conn *conn)
+{
+    return conn->mux.out.size < MUX_CONN_QUEUE_BYTES_MAX
+               ? MUX_CONN_QUEUE_BYTES_MAX - conn->mux.out.size
+               : 0;
+}
+
+/* Sends up to `max` bytes of the part, and returns how many. */
+static size_t channel_put(struct stream *stream, const uv_buf_t *part, size_t max)
+{
+    struct mux_channel *mux = &stream->uv.channel.mux;
+    size_t size = part->len < max ? part->len : max;
+
+    size = size < mux->send_bytes ? size : mux->send_bytes;
+    if (size > 0) {
+        mux_write(&stream->mux_conn->mux, mux, slice_from(part->base, size));
+        mux_conn_set_due(stream->mux_conn);
+    }
+    return size;
+}
+
+/* Sends what is queued, as far as there is room. */
+static void channel_pump(struct stream *stream)
+{
+    struct stream_channel *channel = &stream->uv.channel;
+    struct stream_write *write;
+    size_t room = mux_conn_room(stream->mux_conn);
+
+    room = room < MUX_CONN_SHARE_BYTES ? room : MUX_CONN_SHARE_BYTES;
+    while ((write = STAILQ_FIRST(&channel->writing)) != NULL) {
+        for (unsigned i = 0; i < write->uv.channel.count; i++) {
+            uv_buf_t *part = &write->uv.channel.parts[i];
+            const size_t size = channel_put(stream, part, room);
+
+            part->base += size;
+            part->len -= size;
+            room -= size;
+            if (part->len > 0) {
+                if (channel->mux.send_bytes > 0 && !channel->due && !channel->blocked) {
+                    channel->blocked = true;
+                    TAILQ_INSERT_TAIL(&stream->mux_conn->blocked, stream, uv.channel.turn);
+                    mux_conn_set_due(stream->mux_conn);
+                }
+                return;
+            }
+        }
+        STAILQ_REMOVE_HEAD(&channel->writing, uv.channel.next);
+        STAILQ_INSERT_TAIL(&channel->written, write, uv.channel.next);
+        channel_set_due(stream);
+    }
+    if (channel->shut && channel->mux.id != 0) {
+        mux_finish(&stream->mux_conn->mux, &channel->mux);
+        mux_conn_set_due(stream->mux_conn);
+    }
+}
+
+/* Hands bytes over as long as the owner reads. */
+static void channel_feed(struct stream *stream, struct slice *bytes)
+{
+    struct stream_channel *channel = &stream->uv.channel;
+
+    while (bytes->size > 0 && stream->open && stream->reading) {
+        const uv_buf_t room = stream->handlers->on_alloc(stream);
+        const size_t size = room.len < bytes->size ? room.len : bytes->size;
+
+        if (size == 0) {
+            stream->reading = false; /* As libuv does it. */
+            stream->handlers->on_read(stream, UV_ENOBUFS);
+            return;
+        }
+        memcpy(room.base, bytes->data, size);
+        bytes->data += size;
+        bytes->size -= size;
+        if (channel->mux.id != 0) {
+            mux_taken(&stream->mux_conn->mux, &channel->mux, size);
+            mux_conn_set_due(stream->mux_conn); /* It may have said so. */
+        }
+        stream->handlers->on_read(stream, (ssize_t)size);
+    }
+}
+
+/* Keeps what the owner does not read now: at most a window. */
+static void channel_hold(struct stream *stream, struct slice bytes)
+{
+    struct stream_channel *channel = &stream->uv.channel;
+
+    if (channel->held == NULL) {
+        channel->held = calloc(1, sizeof(*channel->held));
+    }
+    if (channel->held == NULL ||
+        stream->mux_conn->held_bytes + bytes.size > MUX_CONN_HELD_BYTES_MAX ||
+        buffer_reserve(channel->held, bytes.size) == NULL) {
+        mux_close(&stream->mux_conn->mux, &channel->mux);
+        channel_break(stream, UV_ENOMEM);
+        return;
+    }
+    buffer_append_slice(channel->held, bytes);
+    stream->mux_conn->held_bytes += bytes.size;
+}
+
+static void channel_feed_held(struct stream *stream)
+{
+    struct stream_channel *channel = &stream->uv.channel;
+    struct buffer *held = channel->held;
+    struct slice rest = buffer_slice(held);
+
+    channel->held = NULL; /* The owner may close the stream. */
+    channel_feed(stream, &rest);
+    if (rest.size == 0 || !stream->open) {
+        channel_free_held(stream, held);
+        return;
+    }
+    stream->mux_conn->held_bytes -= held->size - rest.size;
+    memmove(held->data, rest.data, rest.size);
+    held->size = rest.size;
+    channel->held = held;
+}
+
+static void channel_end_reading(struct stream *stream)
+{
+    struct stream_channel *channel = &stream->uv.channel;
+
+    if (!channel->told && channel->held == NULL && (channel->ended || channel->error != 0)) {
+        channel->told = true;
+        stream->handlers->on_read(stream, channel->ended ? UV_EOF : channel->error);
+    }
+}
+
+/* Tells the owner what has happened. The stream is in no list; the owner may free its memory in
+ * on_close. */
+static void channel_take_turn(struct stream *stream)
+{
+    struct stream_channel *channel = &stream->uv.channel;
+    struct mux_conn *conn = stream->mux_conn;
+    struct stream_write *write;
+
+    while ((write = STAILQ_FIRST(&channel->written)) != NULL) {
+        STAILQ_REMOVE_HEAD(&channel->written, uv.channel.next);
+        write->on_written(write, write->uv.channel.status);
+    }
+    if (!stream->open) {
+        channel_leave_list(stream); /* It was closed just now. */
+        channel_drop_held(stream);
+        stream->closing = false;
+        conn->stream_count--;
+        stream->handlers->on_close(stream);
+        return;
+    }
+    if (stream->reading && channel->held != NULL) {
+        channel_feed_held(stream);
+    }
+    if (stream->open && stream->reading) {
+        channel_end_reading(stream);
+    }
+    if (stream->open && channel->error == 0) {
+        channel_pump(stream);
+    }
+}
+
+/* --- channels as streams --- */
+
+void mux_conn_channel_read_start(struct stream *stream)
+{
+    const struct stream_channel *channel = &stream->uv.channel;
+
+    if (channel->held != NULL || channel->ended || channel->error != 0) {
+        channel_set_due(stream);
+    }
+}
+
+int mux_conn_channel_try_write(struct stream *stream, const uv_buf_t *parts, unsigned count)
+{
+    const struct stream_channel *channel = &stream->uv.channel;
+    size_t total = 0;
+    size_t wanted = 0;
+
+    if (channel->error != 0 || channel->shut) {
+        return channel->error != 0 ? channel->error : UV_EPIPE;
+    }
+    if (!STAILQ_EMPTY(&channel->writing)) {
+        return UV_EAGAIN;
+    }
+    for (unsigned i = 0; i < count && total == wanted; i++) {
+        wanted += parts[i].len;
+        total += channel_put(stream, &parts[i], mux_conn_room(stream->mux_conn));
+    }
+    return total == 0 && wanted > 0 ? UV_EAGAIN : (int)total;
+}
+
+int mux_conn_channel_write(struct stream *stream, struct stream_write *write, const uv_buf_t *parts,
+                           unsigned count)
+{
+    struct stream_channel *channel = &stream->uv.channel;
+
+    assert(count <= STREAM_PARTS_MAX);
+    if (channel->error != 0 || channel->shut) {
+        return channel->error != 0 ? channel->error : UV_EPIPE;
+    }
+    memcpy(write->uv.channel.parts, parts, count * sizeof(*parts));
+    write->uv.channel.count = count;
+    write->uv.channel.status = 0;
+    STAILQ_INSERT_TAIL(&channel->writing, write, uv.channel.next);
+    if (STAILQ_FIRST(&channel->writing) == write) {
+        channel_pump(stream);
+    }
+    return 0;
+}
+
+/* A write that owns its bytes. */
+struct mux_conn_parcel {
+    struct stream_write write;
+    struct buffer bytes;
+};
+
+static void parcel_on_written(struct stream_write *write, int status)
+{
+    struct mux_conn_parcel *parcel = write->context;
+
+    (void)status; /* Nobody asked. */
+    buffer_deinit(&parcel->bytes);
+    free(parcel);
+}
+
+int mux_conn_channel_send(struct stream *stream, struct buffer *bytes)
+{
+    uv_buf_t rest = uv_buf_init(bytes->data, (unsigned)bytes->size);
+    int rc = bytes->failed ? UV_ENOMEM : mux_conn_channel_try_write(stream, &rest, 1);
+
+    if (rc == UV_EAGAIN || (rc >= 0 && (size_t)rc < bytes->size)) {
+        struct mux_conn_parcel *parcel = malloc(sizeof(*parcel));
+        const size_t sent = rc > 0 ? (size_t)rc : 0;
+
+        rc = UV_ENOMEM;
+        if (parcel != NULL) {
+            rest.base += sent;
+            rest.len -= sent;
+            *parcel = (struct mux_conn_parcel){
+                .write = {.on_written = parcel_on_written, .context = parcel}, .bytes = *bytes};
+            *bytes = (struct buffer){0};
+            return mux_conn_channel_write(stream, &parcel->write, &rest, 1); /* Cannot fail now. */
+        }
+    }
+    buffer_deinit(bytes);
+    return rc < 0 ? rc : 0;
+}
+
+size_t mux_conn_channel_queue_bytes(const struct stream *stream)
+{
+    const struct stream_write *write;
+    size_t total = 0;
+
+    STAILQ_FOREACH(write, &stream->uv.channel.writing, uv.channel.next)
+    {
+        for (unsigned i = 0; i < write->uv.channel.count; i++) {
+            total += write->uv.channel.parts[i].len;
+        }
+    }
+    return total;
+}
+
+void mux_conn_channel_shutdown(struct stream *stream)
+{
+    struct stream_channel *channel = &stream->uv.channel;
+
+    if (!channel->shut && channel->error == 0) {
+        channel->shut = true;
+        channel_pump(stream);
+    }
+}
+
+void mux_conn_channel_close(struct stream *stream)
+{
+    struct stream_channel *channel = &stream->uv.channel;
+    struct mux_conn *conn = stream->mux_conn;
+
+    if (conn->accepted == stream) {
+        conn->accepted = NULL;
+    }
+    if (channel->mux.id != 0) {
+        mux_close(&conn->mux, &channel->mux);
+    }
+    channel_fail_writes(channel, UV_ECANCELED);
+    channel_set_due(stream);
+}
+
+/* --- the connection --- */
+
+static void mux_conn_maybe_free(struct mux_conn *conn);
+
+/* Ends the connection. `reason`: for the owner; NULL: it knows. */
+static void mux_conn_fail(struct mux_conn *conn, const char *reason)
+{
+    const struct mux_conn_handlers *handlers = conn->handlers;
+
+    if (conn->state == MUX_CONN_DOWN) {
+        return;
+    }
+    conn->state = MUX_CONN_DOWN;
+    conn->handlers = NULL;
+    stream_close(&conn->stream);
+    if (reason != NULL && handlers != NULL) {
+        handlers->on_down(conn, reason);
+    }
+    mux_break(&conn->mux);
+    mux_conn_set_due(conn);
+}
+
+static void mux_conn_on_written(struct stream_write *write, int status)
+{
+    struct mux_conn *conn = write->context;
+
+    conn->writing = false;
+    buffer_deinit(&conn->flying);
+    if (status < 0) {
+        mux_conn_fail(conn, uv_strerror(status));
+    }
+    mux_conn_set_due(conn);
+}
+
+/* Writes what has gathered, unless the last write is still under way. */
+static void mux_conn_flush(struct mux_conn *conn)
+{
+    struct buffer *out = &conn->mux.out;
+
+    if (out->size > MUX_CONN_QUEUE_BYTES_MAX + MUX_CONN_CONTROL_BYTES_MAX) {
+        mux_conn_fail(conn, "the other side does not read the answers to its frames");
+    }
+    if (conn->writing || out->size == 0 || conn->state == MUX_CONN_CONNECTING ||
+        conn->state == MUX_CONN_DOWN) {
+        return;
+    }
+    if (out->failed) {
+        mux_conn_fail(conn, "out of memory");
+        return;
+    }
+    uv_buf_t rest = uv_buf_init(out->data, (unsigned)out->size);
+    int rc = stream_try_write(&conn->stream, &rest, 1);
+
+    mux_sent(&conn->mux);
+    conn->wrote = true;
+    if (rc == (int)out->size) {
+        buffer_clear(out);
+        return;
+    }
+    if (rc >= 0 || rc == UV_EAGAIN) {
+        rest.base += rc > 0 ? rc : 0;
+        rest.len -= rc > 0 ? (size_t)rc : 0;
+        conn->flying = *out;
+        *out = (struct buffer){0};
+        conn->writing = true;
+        rc = stream_write(&conn->stream, &conn->write, &rest, 1);
+    }
+    if (rc < 0) {
+        conn->writing = false;
+        mux_conn_fail(conn, uv_strerror(rc));
+    }
+}
+
+/* All that waits for the end of the loop's turn. */
+static void mux_conn_take_turn(struct mux_conn *conn)
+{
+    struct stream *stream;
+
+    if (conn->failure != NULL) {
+        mux_conn_fail(conn, conn->failure);
+    }
+    do {
+        while ((stream = TAILQ_FIRST(&conn->turns)) != NULL) {
+            channel_leave_list(stream);
+            channel_take_turn(stream);
+        }
+        while (mux_conn_room(conn) > 0 && (stream = TAILQ_FIRST(&conn->blocked)) != NULL) {
+            channel_leave_list(stream);
+            channel_pump(stream);
+        }
+        mux_conn_flush(conn);
+    } while (!TAILQ_EMPTY(&conn->turns) || (!conn->writing && !TAILQ_EMPTY(&conn->blocked)));
+}
+
+/* --- what the multiplexer tells --- */
+
+static struct mux_channel *mux_conn_on_open(void *context)
+{
+    struct mux_conn *conn = context;
+
+    conn->accepted = NULL;
+    if (conn->handlers != NULL) {
+        conn->handlers->on_channel(conn);
+    }
+    struct stream *stream = conn->accepted;
+
+    conn->accepted = NULL;
+    if (stream == NULL) {
+        return NULL;
+    }
+    if (stream->uv.channel.shut || !STAILQ_EMPTY(&stream->uv.channel.writing)) {
+        channel_set_due(stream); /* Its first words can be sent now. */
+    }
+    return &stream->uv.channel.mux;
+}
+
+static void mux_conn_on_data(void *context, struct mux_channel *mux, struct slice bytes)
+{
+    struct stream *stream = stream_from(mux);
+
+    (void)context;
+    if (stream->uv.channel.held == NULL) {
+        channel_feed(stream, &bytes);
+    }
+    if (bytes.size > 0 && stream->open) {
+        channel_hold(stream, bytes);
+    }
+}
+
+static void mux_conn_on_window(void *context, struct mux_channel *mux)
+{
+    (void)context;
+    if (!STAILQ_EMPTY(&stream_from(mux)->uv.channel.writing)) {
+        channel_pump(stream_from(mux));
+    }
+}
+
+static void mux_conn_on_end(void *context, struct mux_channel *mux, enum mux_end end)
+{
+    struct stream *stream = stream_from(mux);
+
+    (void)context;
+    if (end != MUX_FINISHED) {
+        channel_break(stream, end == MUX_REFUSED ? UV_ECONNREFUSED : UV_ECONNRESET);
+        return;
+    }
+    stream->uv.channel.ended = true;
+    if (stream->reading) {
+        channel_end_reading(stream);
+    }
+}
+
+static void mux_conn_on_go_away(void *context, uint32_t reason)
+{
+    struct mux_conn *conn = context;
+
+    if (conn->handlers != NULL) {
+        conn->handlers->on_go_away(conn, reason);
+    }
+}
+
+static const struct mux_handlers mux_conn_mux_handlers = {
+    .on_open = mux_conn_on_open,
+    .on_data = mux_conn_on_data,
+    .on_window = mux_conn_on_window,
+    .on_end = mux_conn_on_end,
+    .on_go_away = mux_conn_on_go_away,
+};
+
+/* --- the socket --- */
+
+static void mux_conn_set_state(struct mux_conn *conn, enum mux_conn_state state)
+{
+    conn->state = state;
+    conn->since_ms = uv_now(conn->owner->loop);
+    conn->heard_ms = conn->since_ms;
+}
+
+static uv_buf_t mux_conn_on_alloc(struct stream *stream)
+{
+    (void)stream;
+    return uv_buf_init(mux_conn_input, sizeof(mux_conn_input));
+}
+
+/* Returns what follows the hello: nothing, as long as it is not complete. */
+static struct slice mux_conn_take_hello(struct mux_conn *conn, struct slice bytes)
+{
+    buffer_append_slice(&conn->hello, bytes);
+    int rc = conn->hello.failed ? -MUX_INTERNAL_ERROR
+                                : conn->handlers->on_hello(conn, buffer_slice(&conn->hello));
+
+    if (rc == 0 && conn->hello.size > MUX_CONN_HELLO_BYTES_MAX) {
+        rc = -MUX_BAD_HELLO;
+    }
+    if (rc < 0) {
+        mux_go_away(&conn->mux, (enum mux_reason) - rc);
+        mux_conn_set_state(conn, MUX_CONN_REFUSING);
+        mux_conn_set_due(conn);
+    } else if (rc > 0) {
+        assert((size_t)rc <= conn->hello.size);
+        mux_conn_set_state(conn, MUX_CONN_UP);
+        mux_ping(&conn->mux); /* So the other side knows that somebody serves it. */
+        /* The end of the hello lies within what has come now. */
+        const size_t left = conn->hello.size - (size_t)rc;
+
+        buffer_deinit(&conn->hello);
+        return slice_from(bytes.data + bytes.size - left, left);
+    }
+    return SLICE_EMPTY;
+}
+
+static void mux_conn_on_read(struct stream *stream, ssize_t count)
+{
+    struct mux_conn *conn = stream->context;
+    struct slice bytes = slice_from(mux_conn_input, count > 0 ? (size_t)count : 0);
+
+    if (count < 0) {
+        mux_conn_fail(conn, count == UV_EOF ? "closed by the other side"
+                                            : stream_strerror(stream, (int)count));
+        return;
+    }
+    conn->heard_ms = uv_now(conn->owner->loop);
+    conn->asked_ms = 0;
+    const bool greeted = conn->state == MUX_CONN_HELLO && conn->mux.opens;
+
+    if (greeted) {
+        mux_conn_set_state(conn, MUX_CONN_UP);
+    } else if (conn->state == MUX_CONN_HELLO) {
+        bytes = mux_conn_take_hello(conn, bytes);
+    }
+    if (conn->state != MUX_CONN_UP) {
+        return;
+    }
+    if (!mux_feed(&conn->mux, bytes)) {
+        mux_conn_flush(conn); /* Says why. */
+        mux_conn_fail(conn, "the other side sent malformed frames");
+    }
+    if (greeted && conn->handlers != NULL && !conn->mux.leaves) {
+        conn->handlers->on_up(conn);
+    }
+    mux_conn_set_due(conn); /* There may be answers to send. */
+}
+
+static void mux_conn_on_connect(struct stream *stream, int status)
+{
+    struct mux_conn *conn = stream->context;
+
+    if (status == 0) {
+        stream_watch_peer(stream, MUX_CONN_UNACKNOWLEDGED_MS, MUX_CONN_KEEPALIVE_S);
+        status = stream_read_start(stream);
+    }
+    if (status < 0) {
+        mux_conn_fail(conn, stream_strerror(stream, status));
+        return;
+    }
+    mux_conn_set_state(conn, MUX_CONN_HELLO);
+    mux_conn_set_due(conn);
+}
+
+static void mux_conn_on_close(struct stream *stream)
+{
+    struct mux_conn *conn = stream->context;
+
+    conn->closed = true;
+    mux_conn_maybe_free(conn);
+}
+
+static const struct stream_handlers mux_conn_stream_handlers = {
+    .on_connect = mux_conn_on_connect,
+    .on_alloc = mux_conn_on_alloc,
+    .on_read = mux_conn_on_read,
+    .on_close = mux_conn_on_close,
+};
+
+/* --- life --- */
+
+static void mux_conns_on_timer(uv_timer_t *timer);
+static void mux_conns_maybe_close(struct mux_conns *conns);
+
+static struct mux_conn *mux_conn_new(struct mux_conns *conns, bool opens,
+                                     const struct mux_conn_handlers *handlers, void *context)
+{
+    struct mux_conn *conn = calloc(1, sizeof(*conn));
+    uint32_t seed;
+
+    assert(!conns->closing);
+    if (conn == NULL) {
+        return NULL;
+    }
+    random_bytes(&seed, sizeof(seed));
+    conn->owner = conns;
+    conn->handlers = handlers;
+    conn->context = context;
+    conn->write = (struct stream_write){.on_written = mux_conn_on_written, .context = conn};
+    TAILQ_INIT(&conn->turns);
+    TAILQ_INIT(&conn->blocked);
+    mux_init(&conn->mux, opens, seed, &mux_conn_mux_handlers, conn);
+    mux_conn_set_state(conn, MUX_CONN_CONNECTING);
+    if (LIST_EMPTY(&conns->all)) {
+        conns->tick_ms = uv_now(conns->loop);
+        (void)uv_timer_start(&conns->timer, mux_conns_on_timer, MUX_CONN_TICK_MS, MUX_CONN_TICK_MS);
+    }
+    LIST_INSERT_HEAD(&conns->all, conn, entry);
+    return conn;
+}
+
+static void mux_conn_maybe_free(struct mux_conn *conn)
+{
+    struct mux_conns *conns = conn->owner;
+
+    if (!conn->closed || conn->stream_count > 0 || conn->due) {
+        return;
+    }
+    assert(conn->state == MUX_CONN_DOWN);
+    LIST_REMOVE(conn, entry);
+    mux_deinit(&conn->mux);
+    buffer_deinit(&conn->hello);
+    buffer_deinit(&conn->flying);
+    free(conn);
+    if (LIST_EMPTY(&conns->all)) {
+        (void)uv_timer_stop(&conns->timer);
+        mux_conns_maybe_close(conns);
+    }
+}
+
+struct mux_conn *mux_conn_connect(struct mux_conns *conns, const struct sockaddr *address,
+                                  struct slice hello, const struct mux_conn_handlers *handlers,
+                                  void *context)
+{
+    struct mux_conn *conn = mux_conn_new(conns, true, handlers, context);
+
+    if (conn == NULL) {
+        return NULL;
+    }
+    buffer_append_slice(&conn->mux.out, hello);
+    const int rc = port_connect(conns->trust, &conn->stream, conns->loop, address,
+                                &mux_conn_stream_handlers, conn);
+
+    if (rc < 0) {
+        conn->failure = uv_strerror(rc);
+        mux_conn_set_due(conn);
+    }
+    return conn;
+}
+
+struct mux_conn *mux_conn_take(struct mux_conns *conns, struct stream *from,
+                               const struct mux_conn_handlers *handlers, void *context)
+{
+    struct mux_conn *conn = mux_conn_new(conns, false, handlers, context);
+
+    if (conn == NULL) {
+        stream_close(from);
+        return NULL;
+    }
+    int rc = stream_take(&conn->stream, from, &mux_conn_stream_handlers, conn);
+
+    mux_conn_set_state(conn, handlers->on_hello == NULL ? MUX_CONN_UP : MUX_CONN_HELLO);
+    if (rc == 0) {
+        stream_watch_peer(&conn->stream, MUX_CONN_UNACKNOWLEDGED_MS, MUX_CONN_KEEPALIVE_S);
+        rc = stream_read_start(&conn->stream);
+    }
+    if (rc < 0) {
+        mux_conn_end(conn);
+        return NULL;
+    }
+    return conn;
+}
+
+void *mux_conn_context(const struct mux_conn *conn)
+{
+    return conn->context;
+}
+
+size_t mux_conn_channel_count(const struct mux_conn *conn)
+{
+    return conn->mux.channel_count;
+}
+
+/* Not inline: compilers warn of pointers to memory that they know to be shorter than its type. */
+void *mux_conn_channel_owner(size_t offset)
+{
+    return calloc(1, offset + STREAM_CHANNEL_BYTES);
+}
+
+bool mux_conn_open(struct mux_conn *conn, struct stream *stream,
+                   const struct stream_handlers *handlers, void *context)
+{
+    if (conn->state != MUX_CONN_UP) {
+        return false;
+    }
+    channel_init(conn, stream, handlers, context);
+    if (!mux_open(&conn->mux, &stream->uv.channel.mux)) {
+        stream->open = false;
+        conn->stream_count--;
+        return false;
+    }
+    mux_conn_set_due(conn);
+    return true;
+}
+
+void mux_conn_accept(struct mux_conn *conn, struct stream *stream,
+                     const struct stream_handlers *handlers, void *context)
+{
+    assert(conn->accepted == NULL);
+    channel_init(conn, stream, handlers, context);
+    conn->accepted = stream;
+}
+
+void mux_conn_go_away(struct mux_conn *conn)
+{
+    if (conn->state == MUX_CONN_UP) {
+        mux_go_away(&conn->mux, MUX_STOPPING);
+        mux_conn_set_due(conn);
+    }
+}
+
+void mux_conn_end(struct mux_conn *conn)
+{
+    conn->handlers = NULL;
+    mux_conn_flush(conn);
+    mux_conn_fail(conn, NULL);
+}
+
+/* --- all trunks of an owner --- */
+
+/* Closes connections whose other side is silent. `late`: this process was stopped for a while, and
+ * the answers may be waiting in its sockets. */
+static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
+{
+    const uint64_t silent_ms = conn->mux.channel_count > 0 ? MUX_CONN_SILENT_MS : MUX_CONN_IDLE_MS;
+
+    if (!conn->wrote && conn->mux.out.size == 0 && conn->mux.out.capacity > MUX_CONN_KEEP_BYTES) {
+        buffer_deinit(&conn->mux.out);
+    }
+    conn->wrote = false;
+    if (late) {
+        conn->asked_ms = conn->asked_ms == 0 ? 0 : now_ms;
+        return;
+    }
+    switch (conn->state) {
+    case MUX_CONN_CONNECTING:
+    case MUX_CONN_HELLO:
+    case MUX_CONN_REFUSING:
+        if (duration_since_ms(conn->since_ms, now_ms) >= MUX_CONN_CONNECT_MS) {
+            mux_conn_fail(conn, "timed out");
+        }
+        break;
+    case MUX_CONN_UP:
+        if (conn->asked_ms != 0) {
+            if (duration_since_ms(conn->asked_ms, now_ms) >= MUX_CONN_ANSWER_MS) {
+                mux_conn_fail(conn, "does not answer");
+            }
+        } else if (conn->mux.opens && duration_since_ms(conn->heard_ms, now_ms) >= silent_ms) {
+            mux_ping(&conn->mux);
+            conn->asked_ms = now_ms;
+            mux_conn_set_due(conn);
+        }
+        break;
+    case MUX_CONN_DOWN:
+        break;
+    }
+}
+
+static void mux_conns_on_timer(uv_timer_t *timer)
+{
+    struct mux_conns *conns = timer->data;
+    const uint64_t now_ms = uv_now(conns->loop);
+    const bool late = duration_since_ms(conns->tick_ms, now_ms) > 2 * MUX_CONN_TICK_MS;
+    struct mux_conn *next;
+
+    conns->tick_ms = now_ms;
+    for (struct mux_conn *conn = LIST_FIRST(&conns->all); conn != NULL; conn = next) {
+        next = LIST_NEXT(conn, entry);
+        mux_conn_tick(conn, now_ms, late);
+    }
+}
+
+static void mux_conns_on_prepare(uv_prepare_t *prepare)
+{
+    struct mux_conns *conns = prepare->data;
+    struct mux_conn *conn;
+
+    while ((conn = TAILQ_FIRST(&conns->due)) != NULL) {
+        mux_conn_take_turn(conn); /* What it causes to itself is done by then, too. */
+        TAILQ_REMOVE(&conns->due, conn, turn);
+        assert(TAILQ_FIRST(&conns->due) != conn);
+        conn->due = false;
+        mux_conn_maybe_free(conn);
+    }
+    (void)uv_prepare_stop(prepare);
+}
+
+void mux_conns_init(struct mux_conns *conns, uv_loop_t *loop)
+{
+    memset(conns, 0, sizeof(*conns));
+    conns->loop = loop;
+    LIST_INIT(&conns->all);
+    TAILQ_INIT(&conns->due);
+    (void)uv_prepare_init(loop, &conns->prepare); /* Neither can fail. */
+    (void)uv_timer_init(loop, &conns->timer);
+    conns->prepare.data = conns;
+    conns->timer.data = conns;
+    conns->handles = 2;
+}
+
+static void mux_conns_on_handle_closed(uv_handle_t *handle)
+{
+    struct mux_conns *conns = handle->data;
+
+    if (--conns->handles == 0) {
+        conns->on_closed(conns);
+    }
+}
+
+static void mux_conns_maybe_close(struct mux_conns *conns)
+{
+    if (conns->closing && LIST_EMPTY(&conns->all)) {
+        uv_close((uv_handle_t *)&conns->prepare, mux_conns_on_handle_closed);
+        uv_close((uv_handle_t *)&conns->timer, mux_conns_on_handle_closed);
+    }
+}
+
+void mux_conns_close(struct mux_conns *conns, void (*on_closed)(struct mux_conns *conns))
+{
+    struct mux_conn *conn;
+
+    assert(!conns->closing);
+    conns->closing = true;
+    conns->on_closed = on_closed;
+    LIST_FOREACH(conn, &conns->all, entry)
+    {
+        mux_conn_end(conn);
+    }
+    mux_conns_maybe_close(conns);
+}

@@ -10,8 +10,8 @@
 #include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/base/version.h"
+#include "server/gossip/member_index.h"
 #include "server/gossip/pool.h"
-#include "server/gossip/roster.h"
 #include "server/gossip/serf_dir.h"
 #include "server/net/hello.h"
 
@@ -47,7 +47,7 @@ struct membership {
     size_t allowed_count;
 
     struct entry *self;
-    struct roster roster;
+    struct member_index member_index;
     uv_timer_t timer; /* tells changes from outside of gossip, which must not be called amid them */
     uint64_t remember_ms; /* when to write who is there; 0: nothing has changed */
     uint64_t remembered_ms;
@@ -213,7 +213,7 @@ static void entry_update(struct membership *membership, struct entry *entry,
         memcpy(tags, said->meta.data, said->meta.size);
         member->tags = slice_from(tags, said->meta.size);
     }
-    const struct member before = roster_edit(&membership->roster, entry);
+    const struct member before = member_index_edit(&membership->member_index, entry);
     member_describe(member, said);
     if (before.serf_port != 0 &&
         (before.serf_port != member->serf_port || strcmp(before.address, member->address) != 0)) {
@@ -222,7 +222,7 @@ static void entry_update(struct membership *membership, struct entry *entry,
                   before.serf_port);
     }
     entry_set_status(membership, entry, (enum member_status)said->status);
-    roster_edited(&membership->roster, entry, &before);
+    member_index_edited(&membership->member_index, entry, &before);
     if (old_tags != member->tags.data) {
         free((char *)(uintptr_t)old_tags);
     }
@@ -242,15 +242,15 @@ static void on_gossip(void *context, const struct gossip_event *event)
             serf_dir_write_keys(membership->dir, gossip_keyring(pool_gossip(membership->pool)));
         }
     } else if (event->member != NULL) {
-        struct entry *entry = roster_find(&membership->roster, event->member->name);
+        struct entry *entry = member_index_find(&membership->member_index, event->member->name);
 
         assert(entry != membership->self); /* Gossip tells nothing of this member. */
         if (entry != NULL && event->type == GOSSIP_EVENT_REAPED) {
-            roster_remove(&membership->roster, entry);
+            member_index_remove(&membership->member_index, entry);
             wake(membership);
-        } else if (entry != NULL ||
-                   (event->type != GOSSIP_EVENT_REAPED &&
-                    (entry = roster_add(&membership->roster, event->member->name)) != NULL)) {
+        } else if (entry != NULL || (event->type != GOSSIP_EVENT_REAPED &&
+                                     (entry = member_index_add(&membership->member_index,
+                                                               event->member->name)) != NULL)) {
             entry_update(membership, entry, event->member);
         }
     }
@@ -290,9 +290,9 @@ static const char *on_stranger(void *context, const struct gossip_member *strang
         return NULL;
     }
     /* It came before one of both knew its cluster. */
-    struct entry *entry = roster_find(&membership->roster, stranger->name);
+    struct entry *entry = member_index_find(&membership->member_index, stranger->name);
     if (entry != NULL && !entry->foreign) {
-        roster_reject(&membership->roster, entry);
+        member_index_reject(&membership->member_index, entry);
         wake(membership);
     }
     return membership->reason;
@@ -306,8 +306,8 @@ static void remember(struct membership *membership)
     struct buffer text = {0};
     char endpoint[96];
 
-    for (size_t i = 1; i < membership->roster.shown_count; i++) {
-        const struct member *member = &membership->roster.shown[i]->member;
+    for (size_t i = 1; i < membership->member_index.shown_count; i++) {
+        const struct member *member = &membership->member_index.shown[i]->member;
 
         if (member->status != MEMBER_LEFT) {
             link_endpoint(endpoint, sizeof(endpoint), member->address, member->serf_port);
@@ -332,15 +332,15 @@ static void on_timer(uv_timer_t *timer)
     const uint64_t now_ms = uv_now(membership->loop);
     struct entry *entry;
 
-    while ((entry = TAILQ_FIRST(&membership->roster.changes)) != NULL) {
-        TAILQ_REMOVE(&membership->roster.changes, entry, change);
+    while ((entry = TAILQ_FIRST(&membership->member_index.changes)) != NULL) {
+        TAILQ_REMOVE(&membership->member_index.changes, entry, change);
         entry->changed = false;
         if (membership->remember_ms == 0) {
             membership->remember_ms = membership->remembered_ms + REMEMBER_MS;
         }
         membership->on_change(membership->context, &entry->member);
         if (entry->gone) {
-            roster_free(entry);
+            member_index_free(entry);
         }
     }
     if (membership->dir != NULL && membership->remember_ms != 0) {
@@ -404,13 +404,13 @@ void membership_cluster_id(struct membership *membership, const struct uuid *id)
     }
     membership->identity.cluster_id = *id;
     self_tell(membership);
-    for (size_t i = membership->roster.server_count; i > 1; i--) {
-        struct entry *entry = membership->roster.shown[i - 1];
+    for (size_t i = membership->member_index.server_count; i > 1; i--) {
+        struct entry *entry = membership->member_index.shown[i - 1];
         struct uuid other;
 
         if (uuid_parse(member_tag(&entry->member, CLUSTER_TAG), &other) &&
             !uuid_equal(&other, id)) {
-            roster_reject(&membership->roster, entry);
+            member_index_reject(&membership->member_index, entry);
         }
     }
 }
@@ -545,7 +545,7 @@ static int start_pool(struct membership *membership, const struct membership_opt
 static int start_self(struct membership *membership, struct errmsg *err)
 {
     struct entry *self =
-        roster_add(&membership->roster, slice_from_text(membership->identity.name));
+        member_index_add(&membership->member_index, slice_from_text(membership->identity.name));
 
     if (self == NULL) {
         return errmsg_set(err, -1, "out of memory");
@@ -577,7 +577,7 @@ int membership_new(const struct membership_options *options, struct membership *
     membership->context = options->context;
     membership->identity = options->self;
     membership->acls = options->acls;
-    roster_init(&membership->roster);
+    member_index_init(&membership->member_index);
     (void)uv_timer_init(options->loop, &membership->timer);
     membership->timer.data = membership;
 
@@ -617,7 +617,7 @@ void membership_free(struct membership *membership)
     }
     pool_free(membership->pool);
     serf_dir_free(membership->dir);
-    roster_deinit(&membership->roster);
+    member_index_deinit(&membership->member_index);
     uv_close((uv_handle_t *)&membership->timer, on_timer_closed);
 }
 
@@ -657,28 +657,28 @@ struct pool *membership_pool(struct membership *membership)
 
 size_t membership_count(const struct membership *membership)
 {
-    return membership->roster.shown_count;
+    return membership->member_index.shown_count;
 }
 
 size_t membership_server_count(const struct membership *membership)
 {
-    return membership->roster.server_count;
+    return membership->member_index.server_count;
 }
 
 const struct member *membership_at(const struct membership *membership, size_t position)
 {
-    assert(position < membership->roster.shown_count);
-    return &membership->roster.shown[position]->member;
+    assert(position < membership->member_index.shown_count);
+    return &membership->member_index.shown[position]->member;
 }
 
 const struct member *membership_find(const struct membership *membership, const struct uuid *id)
 {
-    return roster_find_id(&membership->roster, id);
+    return member_index_find_id(&membership->member_index, id);
 }
 
 const struct member *membership_find_name(const struct membership *membership, struct slice name)
 {
-    const struct entry *entry = roster_find(&membership->roster, name);
+    const struct entry *entry = member_index_find(&membership->member_index, name);
 
     return entry == NULL || entry->position == SIZE_MAX ? NULL : &entry->member;
 }

@@ -204,24 +204,24 @@ bool message_get_operated(struct slice payload, uint64_t *request, enum message_
     return true;
 }
 
-enum { STANDING_FRESH = 1, STANDING_LED = 2 };
+enum { PEER_STATUS_FRESH = 1, PEER_STATUS_LED = 2 };
 
-void message_put_standing(struct buffer *out, const struct message_standing *standing)
+void message_put_peer_status(struct buffer *out, const struct message_peer_status *peer_status)
 {
-    buffer_put_u8(out, (uint8_t)((standing->fresh ? STANDING_FRESH : 0) |
-                                 (standing->led ? STANDING_LED : 0)));
-    buffer_put_u64(out, standing->choice);
+    buffer_put_u8(out, (uint8_t)((peer_status->fresh ? PEER_STATUS_FRESH : 0) |
+                                 (peer_status->led ? PEER_STATUS_LED : 0)));
+    buffer_put_u64(out, peer_status->choice);
 }
 
-bool message_get_standing(struct slice payload, struct message_standing *standing)
+bool message_get_peer_status(struct slice payload, struct message_peer_status *peer_status)
 {
     struct reader reader = reader_from(payload);
     const uint8_t flags = reader_u8(&reader);
 
-    standing->fresh = (flags & STANDING_FRESH) != 0;
-    standing->led = (flags & STANDING_LED) != 0;
-    standing->choice = reader_u64(&reader);
-    return reader_done(&reader) && (flags & ~(STANDING_FRESH | STANDING_LED)) == 0;
+    peer_status->fresh = (flags & PEER_STATUS_FRESH) != 0;
+    peer_status->led = (flags & PEER_STATUS_LED) != 0;
+    peer_status->choice = reader_u64(&reader);
+    return reader_done(&reader) && (flags & ~(PEER_STATUS_FRESH | PEER_STATUS_LED)) == 0;
 }
 
 void message_put_vitals(struct buffer *out, const struct replica_condition *condition)

@@ -29,11 +29,11 @@ enum message_type {
     MESSAGE_SNAPSHOT_CHUNK, /* a piece, and what it is a piece of */
     MESSAGE_OPERATE,        /* what an operator asks of the leader */
     MESSAGE_OPERATED,
-    MESSAGE_UNUSED,   /* user events of earlier versions */
-    MESSAGE_SPACE,    /* one byte: whether the sender's disk is full, or almost; no answer */
-    MESSAGE_STANDING, /* what a server says of itself; no answer */
-    MESSAGE_ACCUSED,  /* the members that a server holds for failed; no answer */
-    MESSAGE_VITALS,   /* follows each MESSAGE_STANDING */
+    MESSAGE_UNUSED,      /* user events of earlier versions */
+    MESSAGE_SPACE,       /* one byte: whether the sender's disk is full, or almost; no answer */
+    MESSAGE_PEER_STATUS, /* what a server says of itself; no answer */
+    MESSAGE_ACCUSED,     /* the members that a server holds for failed; no answer */
+    MESSAGE_VITALS,      /* follows each MESSAGE_PEER_STATUS */
 };
 
 enum {
@@ -99,13 +99,13 @@ void message_put_operated(struct buffer *out, uint64_t request, enum message_sta
 bool message_get_operated(struct slice payload, uint64_t *request, enum message_status *status,
                           struct slice *text);
 
-struct message_standing {
+struct message_peer_status {
     bool fresh;     /* its log does not hold yet what a vote of it would speak for */
     bool led;       /* it leads, or has a leader */
     raft_id choice; /* whom it would have make the first configuration; 0: nobody */
 };
-void message_put_standing(struct buffer *out, const struct message_standing *standing);
-bool message_get_standing(struct slice payload, struct message_standing *standing);
+void message_put_peer_status(struct buffer *out, const struct message_peer_status *peer_status);
+bool message_get_peer_status(struct slice payload, struct message_peer_status *peer_status);
 
 void message_put_vitals(struct buffer *out, const struct replica_condition *condition);
 bool message_get_vitals(struct slice payload, struct replica_condition *out);

@@ -128,7 +128,7 @@ static void peers_on_frame(void *context, struct link *link, uint8_t type, struc
     struct peers *peers = context;
 
     if (!peers_hears(peers, link_peer(link))) {
-        if (type == MESSAGE_STANDING || type == MESSAGE_VITALS) {
+        if (type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS) {
             return; /* A newcomer's first word: membership will tell of it in a moment. */
         }
         peers_on_refused(peers, link, "it is no server of this cluster, and no member");

@@ -409,7 +409,7 @@ static void replica_turn(struct replica *replica)
         replica_disk_turn(replica, now_ms);
         replica_space_turn(replica, now_ms);
         replica_accused_turn(replica, now_ms);
-        replica_standing_turn(replica, now_ms);
+        replica_peer_status_turn(replica, now_ms);
         replica_write_sweep(replica, now_ms);
         replica_read_sweep(replica, now_ms);
         replica_session_sweep(replica, now_ms);
@@ -513,8 +513,8 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
     case MESSAGE_SPACE:
         replica_on_space(replica, from, payload);
         break;
-    case MESSAGE_STANDING:
-        replica_on_standing(replica, from, payload);
+    case MESSAGE_PEER_STATUS:
+        replica_on_peer_status(replica, from, payload);
         break;
     case MESSAGE_VITALS:
         replica_on_vitals(replica, from, payload);
@@ -540,7 +540,7 @@ static void replica_on_peer_up(void *context, raft_id id)
 
     replica_space_peer_up(replica, id);
     replica_accused_announce_to(replica, id); /* Before the standing that makes it count. */
-    replica_standing_announce_to(replica, id);
+    replica_peer_status_announce_to(replica, id);
     if (id == replica->leader) {
         replica->reads_dirty = true;
     }

@@ -130,7 +130,7 @@ size_t replica_accusers(const struct replica *replica, const struct uuid *member
         ++*voters;
         if (id == replica->id) {
             count += accused_has(&replica->accused, member);
-        } else if (replica_standing_is_recent(replica, replica_standing_of(replica, id))) {
+        } else if (replica_peer_status_is_recent(replica, replica_peer_status_of(replica, id))) {
             for (size_t k = 0; k < RAFT_SERVERS_MAX; k++) {
                 count += replica->accusers[k].id == id &&
                          accused_has(&replica->accusers[k].accused, member);

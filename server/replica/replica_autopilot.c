@@ -79,7 +79,7 @@ static void autopilot_watch(struct replica *replica, struct replica_watched *wat
                             uint64_t now_ms)
 {
     const struct member *member = replica_member(replica, watched->id);
-    const struct replica_standing *standing = replica_standing_of(replica, watched->id);
+    const struct replica_peer_status *peer_status = replica_peer_status_of(replica, watched->id);
     struct raft_progress progress;
     bool healthy;
     bool alive;
@@ -98,9 +98,9 @@ static void autopilot_watch(struct replica *replica, struct replica_watched *wat
     } else if (watched->dead_ms == 0) {
         watched->dead_ms = now_ms;
     }
-    if (standing == NULL || !standing->said.fresh) {
+    if (peer_status == NULL || !peer_status->said.fresh) {
         /* One that has not spoken here yet has not said how its log is. */
-        watched->settled = watched->settled || standing != NULL;
+        watched->settled = watched->settled || peer_status != NULL;
         watched->fresh_ms = 0;
     } else if (watched->fresh_ms == 0) {
         watched->fresh_ms = now_ms;

@@ -150,11 +150,12 @@ static bool bootstrap_candidates(struct replica *replica, uint32_t expect,
 
 static bool bootstrap_is_chosen_by(const struct replica *replica, const struct member *member)
 {
-    const struct replica_standing *standing = replica_standing_of(replica, peers_id(&member->id));
+    const struct replica_peer_status *peer_status =
+        replica_peer_status_of(replica, peers_id(&member->id));
 
     return member->self ? replica->choice == replica->id
-                        : replica_standing_is_recent(replica, standing) &&
-                              standing->said.choice == replica->id;
+                        : replica_peer_status_is_recent(replica, peer_status) &&
+                              peer_status->said.choice == replica->id;
 }
 
 static void bootstrap_expected(struct replica *replica, uint32_t expect)

@@ -25,10 +25,10 @@ int replica_transfer(struct replica *replica, bool short_too)
     int rc;
 
     for (size_t i = 0; i < configuration->count; i++) {
-        const struct replica_standing *standing =
-            replica_standing_of(replica, configuration->servers[i].id);
+        const struct replica_peer_status *peer_status =
+            replica_peer_status_of(replica, configuration->servers[i].id);
 
-        if (standing != NULL && standing->said.fresh) {
+        if (peer_status != NULL && peer_status->said.fresh) {
             avoid[fresh_count++] = configuration->servers[i].id;
         }
     }

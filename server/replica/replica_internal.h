@@ -47,18 +47,18 @@ enum {
     REPLICA_REMOTE_BYTES_MAX = 48 * 1024 * 1024,   /* forwarded commands waiting for the turn */
     REPLICA_PENDING_BYTES_MAX = 128 * 1024 * 1024, /* in the log, waiting for a slow disk */
     REPLICA_BATCH_MAX = 3 + MESSAGE_COMMANDS_MAX,  /* a leader's start, and a forwarded batch */
-    REPLICA_COMMIT_MS = 30 * 1000,       /* a write in a leader's log, waiting to be committed */
-    REPLICA_RESEND_MS = 1000,            /* an unanswered read is sent to the leader again */
-    REPLICA_SWEEP_MS = 100,              /* granularity of these limits */
-    REPLICA_STALL_RETRY_MS = 1000,       /* between tries to apply while that fails */
-    REPLICA_STANDING_ANNOUNCE_MS = 1000, /* replica_standing.c: between two announcements */
-    REPLICA_STANDING_MS = 5 * 1000,      /* how long an announcement counts */
-    REPLICA_ACCUSED_MS = 10 * 1000,      /* replica_accused.c: between two announcements */
-    REPLICA_CHOICE_MS = 10 * 1000,       /* between giving up a choice and the next one */
-    REPLICA_SPACE_ANNOUNCE_MS = 1000,    /* between two announcements of the space here */
-    REPLICA_WAKE_MS = 500,               /* longest time between two looks at the clock */
-    REPLICA_PAUSE_MS = 1000,             /* after such a gap the process had been stopped */
-    REPLICA_REAP_MS = 30 * 1000,         /* tombstones: granularity and life, as in Consul */
+    REPLICA_COMMIT_MS = 30 * 1000,          /* a write in a leader's log, waiting to be committed */
+    REPLICA_RESEND_MS = 1000,               /* an unanswered read is sent to the leader again */
+    REPLICA_SWEEP_MS = 100,                 /* granularity of these limits */
+    REPLICA_STALL_RETRY_MS = 1000,          /* between tries to apply while that fails */
+    REPLICA_PEER_STATUS_ANNOUNCE_MS = 1000, /* replica_peer_status.c: between two announcements */
+    REPLICA_PEER_STATUS_MS = 5 * 1000,      /* how long an announcement counts */
+    REPLICA_ACCUSED_MS = 10 * 1000,         /* replica_accused.c: between two announcements */
+    REPLICA_CHOICE_MS = 10 * 1000,          /* between giving up a choice and the next one */
+    REPLICA_SPACE_ANNOUNCE_MS = 1000,       /* between two announcements of the space here */
+    REPLICA_WAKE_MS = 500,                  /* longest time between two looks at the clock */
+    REPLICA_PAUSE_MS = 1000,                /* after such a gap the process had been stopped */
+    REPLICA_REAP_MS = 30 * 1000,            /* tombstones: granularity and life, as in Consul */
     REPLICA_TOMBSTONE_MS = 15 * 60 * 1000,
     REPLICA_REAP_MARKS = REPLICA_TOMBSTONE_MS / REPLICA_REAP_MS + 1,
     REPLICA_STATE_RESERVE_BYTES =
@@ -194,7 +194,7 @@ struct replica_request {
 struct replica_watched {
     raft_id id;
     bool healthy;
-    bool settled;       /* it was once not fresh, see message_standing */
+    bool settled;       /* it was once not fresh, see message_peer_status */
     uint64_t stable_ms; /* since when `healthy` is as it is; stable_s: in Unix time */
     int64_t stable_s;
     uint64_t dead_ms;  /* since when nothing is heard of it; 0: it is alive */
@@ -245,11 +245,11 @@ struct replica_disk {
     uint64_t retry_ms;       /* when to ask others to take over again */
 };
 
-/* replica_standing.c: what another server has said of itself. */
-struct replica_standing {
+/* replica_peer_status.c: what another server has said of itself. */
+struct replica_peer_status {
     raft_id id;
     uint64_t heard_ms; /* when it last did */
-    struct message_standing said;
+    struct message_peer_status said;
     uint64_t led_changed_ms; /* when said.led last changed; 0: never */
     bool has_vitals;         /* it has told `condition` since it last connected */
     struct replica_condition condition;
@@ -402,12 +402,12 @@ struct replica {
     struct replica_pace pace;
     struct replica_applying applying;
     struct replica_journal journal;
-    struct replica_standing standings[PEERS_MAX];
-    size_t standing_count;
-    struct message_standing standing_announced; /* to the others */
-    uint64_t standing_announced_ms;             /* when that was last done */
-    struct buffer accused;                      /* by this server; as an accuser's */
-    uint64_t accused_sent_ms;                   /* to the others */
+    struct replica_peer_status peer_statuses[PEERS_MAX];
+    size_t peer_status_count;
+    struct message_peer_status peer_status_announced; /* to the others */
+    uint64_t peer_status_announced_ms;                /* when that was last done */
+    struct buffer accused;                            /* by this server; as an accuser's */
+    uint64_t accused_sent_ms;                         /* to the others */
     struct replica_accuser accusers[RAFT_SERVERS_MAX];
     raft_id choice; /* whom this server would have make the first configuration; 0: nobody */
     uint64_t choose_from_ms; /* no other choice is made before */
@@ -538,22 +538,22 @@ void replica_space_peer_up(struct replica *replica, raft_id id);
 void replica_on_space(struct replica *replica, raft_id from, struct slice payload);
 void replica_space_turn(struct replica *replica, uint64_t now_ms);
 
-/* replica_standing.c */
+/* replica_peer_status.c */
 /* NULL: it has said nothing yet. Valid until the next message. */
-const struct replica_standing *replica_standing_of(const struct replica *replica, raft_id id);
+const struct replica_peer_status *replica_peer_status_of(const struct replica *replica, raft_id id);
 /* Whether it still counts; false for NULL. */
-bool replica_standing_is_recent(const struct replica *replica,
-                                const struct replica_standing *standing);
+bool replica_peer_status_is_recent(const struct replica *replica,
+                                   const struct replica_peer_status *peer_status);
 /* This server would have that one make the first configuration. If it has had another choice, it
  * only gives that up for now. */
 void replica_choose(struct replica *replica, raft_id id);
-void replica_on_standing(struct replica *replica, raft_id from, struct slice payload);
+void replica_on_peer_status(struct replica *replica, raft_id from, struct slice payload);
 void replica_on_vitals(struct replica *replica, raft_id from, struct slice payload);
 /* The server may come back with another version. False: it had told no vitals. */
 bool replica_vitals_forget(struct replica *replica, raft_id id);
 /* To one server, which has just connected. */
-void replica_standing_announce_to(struct replica *replica, raft_id id);
-void replica_standing_turn(struct replica *replica, uint64_t now_ms);
+void replica_peer_status_announce_to(struct replica *replica, raft_id id);
+void replica_peer_status_turn(struct replica *replica, uint64_t now_ms);
 
 /* replica_accused.c */
 void replica_on_accused(struct replica *replica, raft_id from, struct slice payload);

@@ -21,9 +21,9 @@ static bool journal_may_begin(struct replica *replica)
 
     for (size_t i = 0; i < configuration->count; i++) {
         const raft_id id = configuration->servers[i].id;
-        const struct replica_standing *standing = replica_standing_of(replica, id);
+        const struct replica_peer_status *peer_status = replica_peer_status_of(replica, id);
 
-        all = all && (id == replica->id || (standing != NULL && standing->has_vitals));
+        all = all && (id == replica->id || (peer_status != NULL && peer_status->has_vitals));
     }
     if (!all && store_read_begin(replica->store, &txn) == STORE_OK) {
         (void)store_table_count(&txn, STORE_JOURNAL, &entries); /* Failed: it is asked again. */

@@ -231,15 +231,16 @@ static bool membership_is_foreign(struct replica *replica, const struct member *
     const uint64_t elections_ms =
         MEMBERSHIP_ELECTIONS * REPLICA_ELECTION_MS * replica->options.raft_multiplier;
 
-    const struct replica_standing *standing = replica_standing_of(replica, peers_id(&member->id));
+    const struct replica_peer_status *peer_status =
+        replica_peer_status_of(replica, peers_id(&member->id));
 
-    if (!replica_standing_is_recent(replica, standing)) {
+    if (!replica_peer_status_is_recent(replica, peer_status)) {
         return true; /* It has yet to say whether it has a leader. */
     }
-    if (!standing->said.led) {
-        return !standing->said.fresh &&
+    if (!peer_status->said.led) {
+        return !peer_status->said.fresh &&
                (duration_since_ms(member->changed_ms, now_ms) < elections_ms ||
-                duration_since_ms(standing->led_changed_ms, now_ms) < elections_ms);
+                duration_since_ms(peer_status->led_changed_ms, now_ms) < elections_ms);
     }
     if (now_ms == replica->foreign_logged_ms ||
         duration_since_ms(replica->foreign_logged_ms, now_ms) >= MEMBERSHIP_REPEAT_MS) {

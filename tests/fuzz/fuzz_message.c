@@ -29,7 +29,7 @@ static void check_rpc(struct slice payload)
 {
     struct message_answer answer;
     struct reader reader;
-    struct message_standing standing;
+    struct message_peer_status peer_status;
     struct uuid session;
     uint64_t request;
     uint32_t count;
@@ -56,7 +56,7 @@ static void check_rpc(struct slice payload)
     (void)message_get_read(payload, &request, &quorum);
     (void)message_get_renew(payload, &request, &session, &(struct slice){0});
     (void)message_get_vitals(payload, &(struct replica_condition){0});
-    (void)message_get_standing(payload, &standing);
+    (void)message_get_peer_status(payload, &peer_status);
     (void)message_accused_valid(payload);
 }
 

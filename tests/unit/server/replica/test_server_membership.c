@@ -70,10 +70,10 @@ static void one_server_too_many_does_not_make_a_second_cluster(void **state)
 
 static bool other_has_heard_choice_8(struct cluster *cluster)
 {
-    const struct replica_standing *standing =
-        replica_standing_of(cluster->servers[1].replica, raft_id_of(cluster, 0));
+    const struct replica_peer_status *peer_status =
+        replica_peer_status_of(cluster->servers[1].replica, raft_id_of(cluster, 0));
 
-    return standing != NULL && standing->said.choice == 8;
+    return peer_status != NULL && peer_status->said.choice == 8;
 }
 
 /* Else two servers could count on one vote for the first configuration, and make one each. */
@@ -94,10 +94,10 @@ static void a_choice_is_given_up_long_before_the_next_one(void **state)
     replica_choose(replica, 8);
     cluster_wait(cluster, other_has_heard_choice_8);
 
-    struct replica_standing heard = {.heard_ms = replica_now_ms(replica)};
-    assert_true(replica_standing_is_recent(replica, &heard));
-    heard.heard_ms -= REPLICA_STANDING_MS + 1;
-    assert_false(replica_standing_is_recent(replica, &heard));
+    struct replica_peer_status heard = {.heard_ms = replica_now_ms(replica)};
+    assert_true(replica_peer_status_is_recent(replica, &heard));
+    heard.heard_ms -= REPLICA_PEER_STATUS_MS + 1;
+    assert_false(replica_peer_status_is_recent(replica, &heard));
     cluster_free(cluster);
 }
 
@@ -277,11 +277,13 @@ static bool two_clusters_have_met(struct cluster *cluster)
     bool met = replica_is_leader(subject);
 
     for (int i = 0; i < cluster->subject; i++) {
-        const struct replica_standing *standing =
-            replica_standing_of(cluster->servers[i].replica, raft_id_of(cluster, cluster->subject));
-        const struct replica_standing *other = replica_standing_of(subject, raft_id_of(cluster, i));
+        const struct replica_peer_status *peer_status = replica_peer_status_of(
+            cluster->servers[i].replica, raft_id_of(cluster, cluster->subject));
+        const struct replica_peer_status *other =
+            replica_peer_status_of(subject, raft_id_of(cluster, i));
 
-        met = met && standing != NULL && standing->said.led && other != NULL && other->said.led;
+        met =
+            met && peer_status != NULL && peer_status->said.led && other != NULL && other->said.led;
     }
     return met;
 }

@@ -87,8 +87,8 @@ static void the_word_of_a_silent_server_does_not_count(void **state)
     accuse(cluster, 0, 0, 1);
     accuse(cluster, 1, 0, 1);
     cluster_wait(cluster, all_hear_two_against_the_first);
-    for (size_t i = 0; i < replica->standing_count; i++) {
-        replica->standings[i].heard_ms -= REPLICA_STANDING_MS + 1;
+    for (size_t i = 0; i < replica->peer_status_count; i++) {
+        replica->peer_statuses[i].heard_ms -= REPLICA_PEER_STATUS_MS + 1;
     }
     assert_int_equal(accusers(cluster, 2, 0), 0);
     accuse(cluster, 2, 0, 1);

@@ -24,7 +24,7 @@ static bool leader_has_watched_all_four(struct cluster *cluster)
         const raft_id id = replica->autopilot.servers[i].id;
 
         if (!replica->autopilot.servers[i].healthy ||
-            (id != replica->id && replica_standing_of(replica, id) == NULL)) {
+            (id != replica->id && replica_peer_status_of(replica, id) == NULL)) {
             return false;
         }
     }
@@ -66,21 +66,21 @@ static void a_server_that_joins_may_take_its_time_to_catch_up(void **state)
     const raft_id id = peers_id(&cluster->servers[joins].self.id);
     cluster_wait(cluster, leader_has_watched_all_four);
     struct replica *replica = cluster->servers[leader_of(cluster)].replica;
-    struct replica_standing *standing =
-        (struct replica_standing *)(uintptr_t)replica_standing_of(replica, id);
+    struct replica_peer_status *peer_status =
+        (struct replica_peer_status *)(uintptr_t)replica_peer_status_of(replica, id);
 
     memset(&replica->autopilot.servers, 0, sizeof(replica->autopilot.servers));
     replica->autopilot.count = 0; /* It is seen for the first time. */
-    standing->id = 0;             /* It has said nothing yet. */
+    peer_status->id = 0;          /* It has said nothing yet. */
     assert_int_equal(removal_after(replica, id, 0), 0);
-    standing->id = id; /* It speaks, and has not caught up, for long. */
-    standing->said.fresh = true;
+    peer_status->id = id; /* It speaks, and has not caught up, for long. */
+    peer_status->said.fresh = true;
     assert_int_equal(removal_after(replica, id, 2 * REPLICA_WIPED_MS), 0);
 
     /* Once its log was in order, it may only be lost. */
-    standing->said.fresh = false;
+    peer_status->said.fresh = false;
     assert_int_equal(removal_after(replica, id, 0), 0);
-    standing->said.fresh = true;
+    peer_status->said.fresh = true;
     assert_int_equal(removal_after(replica, id, REPLICA_WIPED_MS / 2), 0);
     assert_int_equal(removal_after(replica, id, REPLICA_WIPED_MS), id);
     cluster_free(cluster);

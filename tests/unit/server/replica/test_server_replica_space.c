@@ -241,12 +241,12 @@ static void a_full_leader_judges_what_is_forwarded_together_one_by_one(void **st
 static bool leader_sees_that_subject_is_fresh(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
-    const struct replica_standing *standing =
+    const struct replica_peer_status *peer_status =
         leader < 0 ? NULL
-                   : replica_standing_of(cluster->servers[leader].replica,
-                                         raft_id_of(cluster, cluster->subject));
+                   : replica_peer_status_of(cluster->servers[leader].replica,
+                                            raft_id_of(cluster, cluster->subject));
 
-    return standing != NULL && standing->said.fresh;
+    return peer_status != NULL && peer_status->said.fresh;
 }
 
 static void on_handed_over(void *context)

@@ -1,0 +1,210 @@
+/* What the servers say of themselves, which membership cannot say: whether their log is in order,
+ * whether they have a leader, and whom they would have make the first configuration of a new
+ * cluster. Each tells all that it is connected to, at once when something has changed and again
+ * every second, since a message may be lost with its connection.
+ *
+ * No two first configurations may be made that one server is in. So a server withdraws its choice
+ * for REPLICA_CHOICE_MS before it makes another one, and whoever is chosen counts only on what it
+ * has heard within REPLICA_PEER_STATUS_MS. */
+
+#include "server/base/duration.h"
+#include "server/base/log.h"
+#include "server/base/version.h"
+#include "server/replica/replica_internal.h"
+
+static_assert(2 * REPLICA_PEER_STATUS_MS <= REPLICA_CHOICE_MS,
+              "nobody counts on a choice any more when the next one is made");
+
+/* --- this server --- */
+
+static struct replica_condition peer_status_condition(const struct replica *replica)
+{
+    return (struct replica_condition){.version = PROCONSUL_VERSION,
+                                      .applied_index = replica->applied_index,
+                                      .sync_us = atomic_load(&replica->sync_us),
+                                      .state_bytes = replica->space.usage.used_bytes,
+                                      .disk_free_bytes = replica->space.usage.disk_free_bytes,
+                                      .short_of_space = replica->space.low,
+                                      .disk_stalled = replica->disk.stalled};
+}
+
+static void peer_status_send_scratch(struct replica *replica, raft_id to, uint8_t type)
+{
+    if (replica->scratch.failed) {
+        return; /* No memory: it is said again. */
+    }
+    if (to == 0) {
+        peers_send_all(replica->peers, type, buffer_slice(&replica->scratch));
+    } else {
+        (void)peers_send(replica->peers, to, type, buffer_slice(&replica->scratch));
+    }
+}
+
+/* To one server, or to all that are connected (0). */
+static void peer_status_send(struct replica *replica, raft_id to,
+                             const struct message_peer_status *said)
+{
+    const struct replica_condition condition = peer_status_condition(replica);
+
+    buffer_clear(&replica->scratch);
+    message_put_peer_status(&replica->scratch, said);
+    peer_status_send_scratch(replica, to, MESSAGE_PEER_STATUS);
+    buffer_clear(&replica->scratch);
+    message_put_vitals(&replica->scratch, &condition);
+    peer_status_send_scratch(replica, to, MESSAGE_VITALS);
+}
+
+static struct message_peer_status peer_status_now(const struct replica *replica)
+{
+    return (struct message_peer_status){
+        .fresh = replica->fresh, .led = replica->leader != 0, .choice = replica->choice};
+}
+
+void replica_peer_status_announce_to(struct replica *replica, raft_id id)
+{
+    const struct message_peer_status now = peer_status_now(replica);
+
+    peer_status_send(replica, id, &now);
+}
+
+void replica_peer_status_turn(struct replica *replica, uint64_t now_ms)
+{
+    const struct message_peer_status now = peer_status_now(replica);
+    const struct message_peer_status *last = &replica->peer_status_announced;
+
+    if (now.fresh != last->fresh || now.led != last->led || now.choice != last->choice ||
+        duration_since_ms(replica->peer_status_announced_ms, now_ms) >=
+            REPLICA_PEER_STATUS_ANNOUNCE_MS) {
+        replica->peer_status_announced = now;
+        replica->peer_status_announced_ms = now_ms;
+        peer_status_send(replica, 0, &now);
+    }
+}
+
+void replica_choose(struct replica *replica, raft_id id)
+{
+    const uint64_t now_ms = replica_now_ms(replica);
+
+    if (replica->choice == id || now_ms < replica->choose_from_ms) {
+        return;
+    }
+    if (replica->choice == 0) {
+        replica->choice = id;
+    } else {
+        replica->choice = 0;
+        replica->choose_from_ms = now_ms + REPLICA_CHOICE_MS;
+    }
+    replica_peer_status_turn(replica, now_ms);
+}
+
+/* --- others --- */
+
+const struct replica_peer_status *replica_peer_status_of(const struct replica *replica, raft_id id)
+{
+    for (size_t i = 0; i < replica->peer_status_count; i++) {
+        if (replica->peer_statuses[i].id == id) {
+            return &replica->peer_statuses[i];
+        }
+    }
+    return NULL;
+}
+
+bool replica_peer_status_is_recent(const struct replica *replica,
+                                   const struct replica_peer_status *peer_status)
+{
+    return peer_status != NULL &&
+           replica_now_ms(replica) - peer_status->heard_ms <= REPLICA_PEER_STATUS_MS;
+}
+
+/* The slot of a server. A new server that finds none free gets the slot of the one that has been
+ * silent for longest. */
+static struct replica_peer_status *peer_status_slot(struct replica *replica, raft_id id)
+{
+    struct replica_peer_status *slot = &replica->peer_statuses[0];
+
+    for (size_t i = 0; i < replica->peer_status_count; i++) {
+        if (replica->peer_statuses[i].id == id) {
+            return &replica->peer_statuses[i];
+        }
+        if (replica->peer_statuses[i].heard_ms < slot->heard_ms) {
+            slot = &replica->peer_statuses[i];
+        }
+    }
+    if (replica->peer_status_count < PEERS_MAX) {
+        slot = &replica->peer_statuses[replica->peer_status_count++];
+    }
+    *slot = (struct replica_peer_status){.id = id};
+    return slot;
+}
+
+void replica_on_peer_status(struct replica *replica, raft_id from, struct slice payload)
+{
+    struct message_peer_status message;
+    struct replica_peer_status *peer_status;
+
+    if (!message_get_peer_status(payload, &message)) {
+        log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed standing of a server");
+        return;
+    }
+    if (replica_peer_status_of(replica, from) == NULL) {
+        /* What was announced to it before it had heard of us, it has ignored. */
+        replica_peer_status_announce_to(replica, from);
+    }
+    peer_status = peer_status_slot(replica, from);
+    peer_status->heard_ms = replica_now_ms(replica);
+    if (peer_status->said.led != message.led) {
+        peer_status->led_changed_ms = peer_status->heard_ms;
+    }
+    const bool chose = peer_status->said.choice != message.choice;
+
+    peer_status->said = message;
+    if (chose) {
+        replica_bootstrap_consider(replica);
+    }
+}
+
+void replica_on_vitals(struct replica *replica, raft_id from, struct slice payload)
+{
+    if (replica_peer_status_of(replica, from) != NULL) {
+        struct replica_peer_status *peer_status = peer_status_slot(replica, from);
+
+        peer_status->has_vitals = message_get_vitals(payload, &peer_status->condition);
+    }
+}
+
+bool replica_vitals_forget(struct replica *replica, raft_id id)
+{
+    const struct replica_peer_status *peer_status = replica_peer_status_of(replica, id);
+    const bool had = peer_status != NULL && peer_status->has_vitals;
+
+    if (had) {
+        peer_status_slot(replica, id)->has_vitals = false;
+    }
+    return had;
+}
+
+size_t replica_vitals(const struct replica *replica, struct replica_vitals *out, size_t out_max)
+{
+    struct replica_peer peers[RAFT_SERVERS_MAX];
+    const size_t count =
+        replica_peers(replica, peers, out_max < RAFT_SERVERS_MAX ? out_max : RAFT_SERVERS_MAX);
+
+    for (size_t i = 0; i < count; i++) {
+        struct uuid id;
+
+        (void)uuid_parse(slice_from_text(peers[i].id), &id); /* It was made from one. */
+        const struct replica_peer_status *peer_status =
+            replica_peer_status_of(replica, peers_id(&id));
+
+        out[i] = (struct replica_vitals){.peer = peers[i]};
+        if (peers_id(&id) == replica->id) {
+            out[i].heard = true;
+            out[i].condition = peer_status_condition(replica);
+        } else if (peer_status != NULL) {
+            out[i].heard = peers[i].connected &&
+                           replica_now_ms(replica) - peer_status->heard_ms < REPLICA_OUTAGE_MS;
+            out[i].condition = peer_status->condition;
+        }
+    }
+    return count;
+}

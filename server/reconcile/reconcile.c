@@ -84,7 +84,8 @@ static struct journal_entry reconcile_testify(const struct reconcile *reconcile,
         const struct member *member = membership_at(membership, i);
 
         if (slice_equal_nocase(slice_from_text(member->name), name)) {
-            (void)replica_accusers(reconcile->options.replica, &member->id, &voters, witnesses);
+            (void)replica_failure_reporters(reconcile->options.replica, &member->id, &voters,
+                                            witnesses);
             entry.text[JOURNAL_WITNESSES] = buffer_slice(witnesses);
             entry.text[JOURNAL_DETAIL] =
                 slice_from_text(member->server_port != 0 ? "server" : "agent");
@@ -120,7 +121,7 @@ static int reconcile_compare_ids(const void *left, const void *right)
     return memcmp(left, right, UUID_BYTES);
 }
 
-static void reconcile_accuse(const struct reconcile *reconcile)
+static void reconcile_report_failures(const struct reconcile *reconcile)
 {
     const struct membership *membership = reconcile->options.membership;
     struct buffer ids = {0};
@@ -136,7 +137,7 @@ static void reconcile_accuse(const struct reconcile *reconcile)
         qsort(ids.data, ids.size / UUID_BYTES, UUID_BYTES, reconcile_compare_ids);
     }
     if (!ids.failed) {
-        replica_accuse(reconcile->options.replica, buffer_slice(&ids));
+        replica_report_failures(reconcile->options.replica, buffer_slice(&ids));
     }
     buffer_deinit(&ids);
 }
@@ -176,8 +177,8 @@ static void reconcile_judge_member(struct reconcile *reconcile, const struct mem
         .leave_ends_sessions = limits->leave_ends_sessions,
     };
 
-    evidence.accusers =
-        replica_accusers(reconcile->options.replica, &member->id, &evidence.voters, NULL);
+    evidence.reporters =
+        replica_failure_reporters(reconcile->options.replica, &member->id, &evidence.voters, NULL);
     const struct reconcile_verdict verdict = reconcile_judge(&evidence);
 
     out->status = verdict.status;
@@ -296,7 +297,7 @@ static void reconcile_all(struct reconcile *reconcile)
     struct store_txn txn;
 
     reconcile->wake_ms = now_ms + RECONCILE_MS;
-    reconcile_accuse(reconcile);
+    reconcile_report_failures(reconcile);
     if (!reconcile_may_compare(reconcile, now_ms) ||
         store_read_begin(reconcile->options.store, &txn) != STORE_OK) {
         return; /* The timer comes again. */

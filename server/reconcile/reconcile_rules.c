@@ -30,7 +30,7 @@ struct reconcile_verdict reconcile_judge(const struct reconcile_evidence *eviden
     if (evidence->rumour == RECONCILE_LEFT) {
         verdict.status =
             evidence->leave_ends_sessions ? CATALOG_MEMBER_REMOVED : CATALOG_MEMBER_GONE;
-    } else if (evidence->accusers > evidence->voters / 2) {
+    } else if (evidence->reporters > evidence->voters / 2) {
         /* Others may be faster: here it has not failed yet. */
         verdict = reconcile_judge_failed(
             evidence, evidence->rumour == RECONCILE_FAILED ? evidence->since_ms : 0);

@@ -29,7 +29,7 @@ enum reconcile_rumour { RECONCILE_ALIVE = 1, RECONCILE_FAILED, RECONCILE_LEFT };
 struct reconcile_evidence {
     enum reconcile_rumour rumour;
     uint64_t since_ms; /* for how long; a new leader counts from its election on */
-    size_t accusers;   /* voters that hold it for failed, each by its own observation, */
+    size_t reporters;  /* voters that hold it for failed, each by its own observation, */
     size_t voters;     /* of so many */
     bool unsynced;     /* its agent has yet to say what is true of its services */
     uint64_t session_check_grace_ms;

@@ -249,7 +249,7 @@ bool message_get_vitals(struct slice payload, struct replica_condition *out)
     return reader_done(&reader) && slice_copy_text(version, out->version, sizeof(out->version));
 }
 
-bool message_accused_valid(struct slice payload)
+bool message_failure_report_valid(struct slice payload)
 {
     if (payload.size % UUID_BYTES != 0) {
         return false;

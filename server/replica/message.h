@@ -29,11 +29,11 @@ enum message_type {
     MESSAGE_SNAPSHOT_CHUNK, /* a piece, and what it is a piece of */
     MESSAGE_OPERATE,        /* what an operator asks of the leader */
     MESSAGE_OPERATED,
-    MESSAGE_UNUSED,      /* user events of earlier versions */
-    MESSAGE_SPACE,       /* one byte: whether the sender's disk is full, or almost; no answer */
-    MESSAGE_PEER_STATUS, /* what a server says of itself; no answer */
-    MESSAGE_ACCUSED,     /* the members that a server holds for failed; no answer */
-    MESSAGE_VITALS,      /* follows each MESSAGE_PEER_STATUS */
+    MESSAGE_UNUSED,         /* user events of earlier versions */
+    MESSAGE_SPACE,          /* one byte: whether the sender's disk is full, or almost; no answer */
+    MESSAGE_PEER_STATUS,    /* what a server says of itself; no answer */
+    MESSAGE_FAILURE_REPORT, /* the members that a server holds for failed; no answer */
+    MESSAGE_VITALS,         /* follows each MESSAGE_PEER_STATUS */
 };
 
 enum {
@@ -110,8 +110,8 @@ bool message_get_peer_status(struct slice payload, struct message_peer_status *p
 void message_put_vitals(struct buffer *out, const struct replica_condition *condition);
 bool message_get_vitals(struct slice payload, struct replica_condition *out);
 
-/* Node ids, 16 bytes each, ascending: nothing else may be in MESSAGE_ACCUSED. */
-bool message_accused_valid(struct slice payload);
+/* Node ids, 16 bytes each, ascending: nothing else may be in MESSAGE_FAILURE_REPORT. */
+bool message_failure_report_valid(struct slice payload);
 
 void message_put_read(struct buffer *out, uint64_t request, bool quorum);
 bool message_get_read(struct slice payload, uint64_t *request, bool *quorum);

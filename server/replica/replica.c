@@ -408,7 +408,7 @@ static void replica_turn(struct replica *replica)
         replica->last_sweep_ms = now_ms;
         replica_disk_turn(replica, now_ms);
         replica_space_turn(replica, now_ms);
-        replica_accused_turn(replica, now_ms);
+        replica_failure_report_turn(replica, now_ms);
         replica_peer_status_turn(replica, now_ms);
         replica_write_sweep(replica, now_ms);
         replica_read_sweep(replica, now_ms);
@@ -519,8 +519,8 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
     case MESSAGE_VITALS:
         replica_on_vitals(replica, from, payload);
         break;
-    case MESSAGE_ACCUSED:
-        replica_on_accused(replica, from, payload);
+    case MESSAGE_FAILURE_REPORT:
+        replica_on_failure_report(replica, from, payload);
         break;
     case MESSAGE_SNAPSHOT_GET:
         replica_on_snapshot_get(replica, from, payload);
@@ -539,7 +539,7 @@ static void replica_on_peer_up(void *context, raft_id id)
     struct replica *replica = context;
 
     replica_space_peer_up(replica, id);
-    replica_accused_announce_to(replica, id); /* Before the standing that makes it count. */
+    replica_failure_report_announce_to(replica, id); /* Before the standing that makes it count. */
     replica_peer_status_announce_to(replica, id);
     if (id == replica->leader) {
         replica->reads_dirty = true;
@@ -769,7 +769,7 @@ void replica_free(struct replica *replica)
     snapshot_dir_close(replica->snapshots);
     store_close(replica->store);
     session_timers_free(replica->timers);
-    replica_accused_deinit(replica);
+    replica_failure_report_deinit(replica);
     buffer_deinit(&replica->journal.notes);
     buffer_deinit(&replica->journal.heard);
     buffer_deinit(&replica->remote_bytes);

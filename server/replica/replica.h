@@ -51,7 +51,7 @@ struct replica_options {
     /* On the loop: another server leads now, or none. May be NULL. */
     void (*on_leader_changed)(void *context);
     /* On the loop: another server holds other members for failed than before. May be NULL. */
-    void (*on_accused)(void *context);
+    void (*on_failure_report)(void *context);
     void *context;
 };
 
@@ -86,11 +86,11 @@ void replica_members_changed(struct replica *replica);
 
 /* This server gets no answer from these members: their node ids, 16 bytes each, ascending. Copied,
  * and told to the other servers if it is news. */
-void replica_accuse(struct replica *replica, struct slice ids);
+void replica_report_failures(struct replica *replica, struct slice ids);
 /* How many voters hold the member for failed, by their own observation, and how many there are.
  * Their names are appended to `names`, unless that is NULL. */
-size_t replica_accusers(const struct replica *replica, const struct uuid *member, size_t *voters,
-                        struct buffer *names);
+size_t replica_failure_reporters(const struct replica *replica, const struct uuid *member,
+                                 size_t *voters, struct buffer *names);
 
 /* --- errors --- */
 

@@ -53,12 +53,12 @@ enum {
     REPLICA_STALL_RETRY_MS = 1000,          /* between tries to apply while that fails */
     REPLICA_PEER_STATUS_ANNOUNCE_MS = 1000, /* replica_peer_status.c: between two announcements */
     REPLICA_PEER_STATUS_MS = 5 * 1000,      /* how long an announcement counts */
-    REPLICA_ACCUSED_MS = 10 * 1000,         /* replica_accused.c: between two announcements */
-    REPLICA_CHOICE_MS = 10 * 1000,          /* between giving up a choice and the next one */
-    REPLICA_SPACE_ANNOUNCE_MS = 1000,       /* between two announcements of the space here */
-    REPLICA_WAKE_MS = 500,                  /* longest time between two looks at the clock */
-    REPLICA_PAUSE_MS = 1000,                /* after such a gap the process had been stopped */
-    REPLICA_REAP_MS = 30 * 1000,            /* tombstones: granularity and life, as in Consul */
+    REPLICA_FAILURE_REPORT_MS = 10 * 1000, /* replica_failure_report.c: between two announcements */
+    REPLICA_CHOICE_MS = 10 * 1000,         /* between giving up a choice and the next one */
+    REPLICA_SPACE_ANNOUNCE_MS = 1000,      /* between two announcements of the space here */
+    REPLICA_WAKE_MS = 500,                 /* longest time between two looks at the clock */
+    REPLICA_PAUSE_MS = 1000,               /* after such a gap the process had been stopped */
+    REPLICA_REAP_MS = 30 * 1000,           /* tombstones: granularity and life, as in Consul */
     REPLICA_TOMBSTONE_MS = 15 * 60 * 1000,
     REPLICA_REAP_MARKS = REPLICA_TOMBSTONE_MS / REPLICA_REAP_MS + 1,
     REPLICA_STATE_RESERVE_BYTES =
@@ -255,10 +255,10 @@ struct replica_peer_status {
     struct replica_condition condition;
 };
 
-/* replica_accused.c: whom another server holds for failed. */
-struct replica_accuser {
-    raft_id id;            /* 0: a free slot */
-    struct buffer accused; /* node ids, ascending */
+/* replica_failure_report.c: whom another server holds for failed. */
+struct replica_reporter {
+    raft_id id;               /* 0: a free slot */
+    struct buffer failed_ids; /* node ids, ascending */
 };
 
 /* replica_space.c */
@@ -406,9 +406,9 @@ struct replica {
     size_t peer_status_count;
     struct message_peer_status peer_status_announced; /* to the others */
     uint64_t peer_status_announced_ms;                /* when that was last done */
-    struct buffer accused;                            /* by this server; as an accuser's */
-    uint64_t accused_sent_ms;                         /* to the others */
-    struct replica_accuser accusers[RAFT_SERVERS_MAX];
+    struct buffer failed_ids;                         /* by this server; as an accuser's */
+    uint64_t failure_report_sent_ms;                  /* to the others */
+    struct replica_reporter reporters[RAFT_SERVERS_MAX];
     raft_id choice; /* whom this server would have make the first configuration; 0: nobody */
     uint64_t choose_from_ms; /* no other choice is made before */
 
@@ -555,11 +555,11 @@ bool replica_vitals_forget(struct replica *replica, raft_id id);
 void replica_peer_status_announce_to(struct replica *replica, raft_id id);
 void replica_peer_status_turn(struct replica *replica, uint64_t now_ms);
 
-/* replica_accused.c */
-void replica_on_accused(struct replica *replica, raft_id from, struct slice payload);
-void replica_accused_announce_to(struct replica *replica, raft_id id);
-void replica_accused_turn(struct replica *replica, uint64_t now_ms);
-void replica_accused_deinit(struct replica *replica);
+/* replica_failure_report.c */
+void replica_on_failure_report(struct replica *replica, raft_id from, struct slice payload);
+void replica_failure_report_announce_to(struct replica *replica, raft_id id);
+void replica_failure_report_turn(struct replica *replica, uint64_t now_ms);
+void replica_failure_report_deinit(struct replica *replica);
 
 /* replica_journal.c */
 bool replica_journal_is_on(struct replica *replica);

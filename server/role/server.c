@@ -85,7 +85,7 @@ static int server_open_replica(struct server *server, struct errmsg *err)
         .watches = server->watches,
         .metrics = server->daemon.metrics,
         .on_leader_changed = server_on_leader_changed,
-        .on_accused = server_on_leader_changed,
+        .on_failure_report = server_on_leader_changed,
         .context = server,
     };
     const int rc = replica_open(&options, &server->replica, err);

@@ -335,7 +335,7 @@ static void fleet_judge_members(struct fleet *fleet)
 
 /* Returns how many servers report the member unreachable: all live servers if it has failed, and
  * otherwise at most the one in mute_to. */
-static size_t fleet_accusers(const struct fleet *fleet, const struct fleet_member *member)
+static size_t fleet_reporters(const struct fleet *fleet, const struct fleet_member *member)
 {
     const struct fleet_machine *machine = &fleet->machines[member->machine];
     size_t count = 0;
@@ -357,7 +357,7 @@ static struct reconcile_verdict fleet_judge(const struct fleet *fleet,
     const struct reconcile_evidence evidence = {
         .rumour = member->rumour,
         .since_ms = fleet->sim.now_ms - since_ms,
-        .accusers = fleet_accusers(fleet, member),
+        .reporters = fleet_reporters(fleet, member),
         .voters = FLEET_MACHINES,
         .unsynced = machine->id == member->id && machine->unsynced,
         .session_check_grace_ms = fleet->session_check_grace_ms,

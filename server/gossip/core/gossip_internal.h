@@ -54,7 +54,7 @@ struct suspicion {
     uint32_t wanted; /* confirmations that shorten it to the least time */
     uint32_t count;  /* accusers */
     /* Hashes of their names; the first does not confirm. */
-    uint64_t accusers[1 + CONFIRMATIONS_MAX];
+    uint64_t reporters[1 + CONFIRMATIONS_MAX];
 };
 
 struct gossip_peer {

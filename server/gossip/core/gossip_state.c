@@ -344,20 +344,20 @@ static uint64_t suspicion_us(const struct gossip *gossip, uint32_t confirmations
 
 /* Notes who suspects; false if that is known, or nobody needs to know. */
 static bool suspicion_confirm(struct gossip *gossip, struct gossip_peer *member,
-                              struct slice accuser)
+                              struct slice reporter)
 {
     struct suspicion *suspicion = &member->suspicion;
-    const uint64_t hash = gossip_hash(accuser);
+    const uint64_t hash = gossip_hash(reporter);
 
     for (uint32_t i = 0; i < suspicion->count; i++) {
-        if (suspicion->accusers[i] == hash) {
+        if (suspicion->reporters[i] == hash) {
             return false;
         }
     }
     if (suspicion->count > suspicion->wanted) {
         return false;
     }
-    suspicion->accusers[suspicion->count++] = hash;
+    suspicion->reporters[suspicion->count++] = hash;
     suspicion->due_us =
         suspicion->start_us + suspicion_us(gossip, suspicion->count - 1, suspicion->wanted);
     gossip_wake(gossip, TIMER_SUSPICION, suspicion->due_us);

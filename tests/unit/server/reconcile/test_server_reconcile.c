@@ -65,26 +65,26 @@ struct pool *membership_pool(struct membership *membership)
 
 /* --- three voters: this server, and two that agree on whom they accuse --- */
 
-static struct buffer accused;
-static struct uuid accused_by_others;
+static struct buffer failed_ids;
+static struct uuid reported_by_others;
 
-void replica_accuse(struct replica *replica, struct slice ids)
+void replica_report_failures(struct replica *replica, struct slice ids)
 {
     (void)replica;
-    buffer_clear(&accused);
-    buffer_append_slice(&accused, ids);
+    buffer_clear(&failed_ids);
+    buffer_append_slice(&failed_ids, ids);
 }
 
-size_t replica_accusers(const struct replica *replica, const struct uuid *member, size_t *voters,
-                        struct buffer *names)
+size_t replica_failure_reporters(const struct replica *replica, const struct uuid *member,
+                                 size_t *voters, struct buffer *names)
 {
-    size_t count = uuid_equal(&accused_by_others, member) ? 2 : 0;
+    size_t count = uuid_equal(&reported_by_others, member) ? 2 : 0;
 
     (void)replica;
     (void)names;
     *voters = 3;
-    for (size_t at = 0; at < accused.size; at += UUID_BYTES) {
-        count += memcmp(accused.data + at, member->bytes, UUID_BYTES) == 0;
+    for (size_t at = 0; at < failed_ids.size; at += UUID_BYTES) {
+        count += memcmp(failed_ids.data + at, member->bytes, UUID_BYTES) == 0;
     }
     return count;
 }
@@ -103,7 +103,7 @@ static int setup(void **state)
     struct member *members = fixture->membership.members;
 
     assert_non_null(fixture);
-    accused_by_others = (struct uuid){{0}};
+    reported_by_others = (struct uuid){{0}};
     http_fixture_open(&fixture->http, 0);
     fixture->membership.count = 2;
     members[0] = (struct member){.id = {.bytes = {1}},
@@ -134,7 +134,7 @@ static int teardown(void **state)
     reconcile_stop(&fixture->reconcile);
     http_fixture_close(&fixture->http);
     free(fixture);
-    buffer_deinit(&accused);
+    buffer_deinit(&failed_ids);
     return 0;
 }
 
@@ -182,11 +182,11 @@ static void the_leader_keeps_the_servers_health(void **state)
     fixture->membership.members[1].status = MEMBER_FAILED;
     fixture->membership.members[1].silent = true;
     look_at_servers(fixture);
-    assert_int_equal(accused.size, UUID_BYTES);
+    assert_int_equal(failed_ids.size, UUID_BYTES);
     /* One server alone convinces nobody. */
     assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
 
-    accused_by_others = fixture->membership.members[1].id;
+    reported_by_others = fixture->membership.members[1].id;
     look_at_servers(fixture);
     assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
     const uint64_t index = fixture->http.replica.index;
@@ -197,7 +197,7 @@ static void the_leader_keeps_the_servers_health(void **state)
     fixture->membership.members[1].silent = false;
     look_at_servers(fixture);
     assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
-    accused_by_others = (struct uuid){{0}};
+    reported_by_others = (struct uuid){{0}};
     look_at_servers(fixture);
     assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
 }
@@ -213,9 +213,9 @@ static void who_comes_back_stays_out_until_its_agent_has_said_what_is_true(void 
     look_at_servers(fixture);
     assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
 
-    accused_by_others = member->id;
+    reported_by_others = member->id;
     look_at_servers(fixture);
-    accused_by_others = (struct uuid){{0}};
+    reported_by_others = (struct uuid){{0}};
     look_at_servers(fixture);
     assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
     member->tags = SLICE_EMPTY;

@@ -437,7 +437,7 @@ static void test_a_silent_member_is_suspected_then_dead(void **state)
 
 /* Consul 1.8.7, after 40 s of standing still, called a healthy member dead until it had read what
  * came meanwhile. */
-static void test_who_stood_still_accuses_nobody(void **state)
+static void test_who_stood_still_reports_nobody(void **state)
 {
     struct story story;
 
@@ -528,7 +528,7 @@ static void test_confirmed_suspicions_are_shorter(void **state)
 {
     static const struct {
         const char *name;
-        unsigned members, accusers;
+        unsigned members, reporters;
         uint64_t ms;
     } cases[] = {
         {"3 members wait for nobody", 3, 1, 4000},  {"5 members, nobody confirms", 5, 1, 24000},
@@ -546,7 +546,7 @@ static void test_confirmed_suspicions_are_shorter(void **state)
             (void)snprintf(name, sizeof(name), "m%u", k);
             hear_alive(&story, name, (uint8_t)(k + 1), 1, "dc1", name);
         }
-        for (unsigned k = 0; k < cases[i].accusers; k++) {
+        for (unsigned k = 0; k < cases[i].reporters; k++) {
             char name[16];
             (void)snprintf(name, sizeof(name), "m%u", 2 + k);
             hear_of(&story, MESSAGE_SUSPECT, "m1", 1, name);
@@ -638,7 +638,7 @@ static void test_a_member_denies_that_it_leaves(void **state)
 
 /* A host was cut off, and called all others dead: they are not, and it must not accuse them when it
  * is back. Its first packets ask whether anybody is there; the first answer ends it. */
-static void test_who_was_cut_off_accuses_nobody(void **state)
+static void test_who_was_cut_off_reports_nobody(void **state)
 {
     struct story story;
 
@@ -868,14 +868,14 @@ int main(void)
         cmocka_unit_test(test_refused_strangers_are_told_of_once),
         cmocka_unit_test(test_who_does_not_belong_here_is_refused),
         cmocka_unit_test(test_a_silent_member_is_suspected_then_dead),
-        cmocka_unit_test(test_who_stood_still_accuses_nobody),
+        cmocka_unit_test(test_who_stood_still_reports_nobody),
         cmocka_unit_test(test_who_answers_over_tcp_is_alive),
         cmocka_unit_test(test_an_observer_asks_whoever_is_suspected),
         cmocka_unit_test(test_confirmed_suspicions_are_shorter),
         cmocka_unit_test(test_leaving_is_told_before_the_death),
         cmocka_unit_test(test_an_intent_makes_a_death_a_departure),
         cmocka_unit_test(test_a_member_denies_that_it_leaves),
-        cmocka_unit_test(test_who_was_cut_off_accuses_nobody),
+        cmocka_unit_test(test_who_was_cut_off_reports_nobody),
         cmocka_unit_test(test_a_user_event_is_told_once),
         cmocka_unit_test(test_no_event_is_told_again_after_hundreds_of_others),
         cmocka_unit_test(test_the_name_query_is_answered),

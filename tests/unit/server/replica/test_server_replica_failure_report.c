@@ -13,23 +13,25 @@
 static const struct uuid members[] = {{{1}}, {{2}}, {{3}}, {{9}}};
 
 /* How many voters accuse the member, as that server sees it. */
-static size_t accusers(struct cluster *cluster, int which, int member)
+static size_t reporters(struct cluster *cluster, int which, int member)
 {
     size_t voters;
 
-    return replica_accusers(cluster->servers[which].replica, &members[member], &voters, NULL);
+    return replica_failure_reporters(cluster->servers[which].replica, &members[member], &voters,
+                                     NULL);
 }
 
-static void accuse(struct cluster *cluster, int which, int first, int count)
+static void report_failures(struct cluster *cluster, int which, int first, int count)
 {
-    replica_accuse(cluster->servers[which].replica,
-                   slice_from((const char *)members[first].bytes, (size_t)count * UUID_BYTES));
+    replica_report_failures(
+        cluster->servers[which].replica,
+        slice_from((const char *)members[first].bytes, (size_t)count * UUID_BYTES));
 }
 
 static bool all_hear_two_against_the_first(struct cluster *cluster)
 {
     for (int i = 0; i < CLUSTER_SERVERS_MAX; i++) {
-        if (cluster->servers[i].replica != NULL && accusers(cluster, i, 0) != 2) {
+        if (cluster->servers[i].replica != NULL && reporters(cluster, i, 0) != 2) {
             return false;
         }
     }
@@ -38,10 +40,10 @@ static bool all_hear_two_against_the_first(struct cluster *cluster)
 
 static bool subject_hears_none_against_the_first(struct cluster *cluster)
 {
-    return accusers(cluster, cluster->subject, 0) == 0;
+    return reporters(cluster, cluster->subject, 0) == 0;
 }
 
-static void on_accused(void *context)
+static void on_failure_report(void *context)
 {
     ++*(int *)context;
 }
@@ -54,16 +56,16 @@ static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
 
     (void)state;
     cluster->subject = 2;
-    cluster->servers[2].replica->options.on_accused = on_accused;
+    cluster->servers[2].replica->options.on_failure_report = on_failure_report;
     cluster->servers[2].replica->options.context = &told;
-    accuse(cluster, 0, 0, 3);
-    accuse(cluster, 1, 0, 1);
+    report_failures(cluster, 0, 0, 3);
+    report_failures(cluster, 1, 0, 1);
     cluster_wait(cluster, all_hear_two_against_the_first);
-    (void)replica_accusers(cluster->servers[2].replica, &members[0], &voters, NULL);
+    (void)replica_failure_reporters(cluster->servers[2].replica, &members[0], &voters, NULL);
     assert_int_equal(voters, 3);
-    assert_int_equal(accusers(cluster, 2, 1), 1);
-    assert_int_equal(accusers(cluster, 2, 2), 1);
-    assert_int_equal(accusers(cluster, 2, 3), 0);
+    assert_int_equal(reporters(cluster, 2, 1), 1);
+    assert_int_equal(reporters(cluster, 2, 2), 1);
+    assert_int_equal(reporters(cluster, 2, 3), 0);
     assert_int_equal(told, 2);
 
     /* One that starts again is told by the others when they connect. */
@@ -71,8 +73,8 @@ static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
     cluster_start(cluster, 2);
     cluster_wait(cluster, all_hear_two_against_the_first);
 
-    accuse(cluster, 0, 1, 2);
-    accuse(cluster, 1, 0, 0);
+    report_failures(cluster, 0, 1, 2);
+    report_failures(cluster, 1, 0, 0);
     cluster_wait(cluster, subject_hears_none_against_the_first);
     cluster_free(cluster);
 }
@@ -84,15 +86,15 @@ static void the_word_of_a_silent_server_does_not_count(void **state)
     struct replica *replica = cluster->servers[2].replica;
 
     (void)state;
-    accuse(cluster, 0, 0, 1);
-    accuse(cluster, 1, 0, 1);
+    report_failures(cluster, 0, 0, 1);
+    report_failures(cluster, 1, 0, 1);
     cluster_wait(cluster, all_hear_two_against_the_first);
     for (size_t i = 0; i < replica->peer_status_count; i++) {
         replica->peer_statuses[i].heard_ms -= REPLICA_PEER_STATUS_MS + 1;
     }
-    assert_int_equal(accusers(cluster, 2, 0), 0);
-    accuse(cluster, 2, 0, 1);
-    assert_int_equal(accusers(cluster, 2, 0), 1); /* Its own does. */
+    assert_int_equal(reporters(cluster, 2, 0), 0);
+    report_failures(cluster, 2, 0, 1);
+    assert_int_equal(reporters(cluster, 2, 0), 1); /* Its own does. */
     cluster_free(cluster);
 }
 

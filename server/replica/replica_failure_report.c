@@ -1,0 +1,156 @@
+/* Who is dead is a verdict of the servers, not one's rumour: each tells the others which members it
+ * holds for failed by its own observation, and the leader counts. A server tells it when that has
+ * changed, to whoever connects, and every REPLICA_FAILURE_REPORT_MS, since a message may be lost.
+ * The word of a server that has gone silent itself does not count. */
+
+#include <string.h>
+
+#include "server/base/duration.h"
+#include "server/base/log.h"
+#include "server/replica/replica_internal.h"
+
+static bool failure_report_has(const struct buffer *ids, const struct uuid *id)
+{
+    size_t begin = 0;
+    size_t end = ids->size / UUID_BYTES;
+
+    while (begin < end) {
+        const size_t middle = begin + (end - begin) / 2;
+        const int order = memcmp(ids->data + middle * UUID_BYTES, id->bytes, UUID_BYTES);
+
+        if (order == 0) {
+            return true;
+        }
+        if (order < 0) {
+            begin = middle + 1;
+        } else {
+            end = middle;
+        }
+    }
+    return false;
+}
+
+static bool failure_report_replace(struct buffer *ids, struct slice with)
+{
+    buffer_clear(ids);
+    buffer_append_slice(ids, with);
+    return !ids->failed;
+}
+
+void replica_report_failures(struct replica *replica, struct slice ids)
+{
+    assert(message_failure_report_valid(ids));
+    if (slice_equal(buffer_slice(&replica->failed_ids), ids) ||
+        !failure_report_replace(&replica->failed_ids, ids)) {
+        return;
+    }
+    replica->failure_report_sent_ms = replica_now_ms(replica);
+    peers_send_all(replica->peers, MESSAGE_FAILURE_REPORT, ids);
+    replica_wake(replica); /* The turn writes it to the peers at its end. */
+}
+
+void replica_failure_report_turn(struct replica *replica, uint64_t now_ms)
+{
+    if (duration_since_ms(replica->failure_report_sent_ms, now_ms) >= REPLICA_FAILURE_REPORT_MS) {
+        replica->failure_report_sent_ms = now_ms;
+        peers_send_all(replica->peers, MESSAGE_FAILURE_REPORT, buffer_slice(&replica->failed_ids));
+    }
+}
+
+void replica_failure_report_announce_to(struct replica *replica, raft_id id)
+{
+    (void)peers_send(replica->peers, id, MESSAGE_FAILURE_REPORT,
+                     buffer_slice(&replica->failed_ids));
+}
+
+/* --- others --- */
+
+static bool failure_report_is_server(const struct replica *replica, raft_id id)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        if (configuration->servers[i].id == id) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Where the server's word is kept. A new one gets the slot of one that is not in the configuration:
+ * it may be there itself in a moment. NULL: all slots are taken by such as are. */
+static struct replica_reporter *failure_report_slot(struct replica *replica, raft_id id)
+{
+    struct replica_reporter *slot = NULL;
+
+    for (size_t i = 0; i < RAFT_SERVERS_MAX; i++) {
+        if (replica->reporters[i].id == id) {
+            return &replica->reporters[i];
+        }
+        if (slot == NULL || replica->reporters[i].id == 0) {
+            slot = failure_report_is_server(replica, replica->reporters[i].id)
+                       ? slot
+                       : &replica->reporters[i];
+        }
+    }
+    if (slot != NULL) {
+        slot->id = id;
+        buffer_clear(&slot->failed_ids);
+    }
+    return slot;
+}
+
+void replica_on_failure_report(struct replica *replica, raft_id from, struct slice payload)
+{
+    struct replica_reporter *reporter = failure_report_slot(replica, from);
+
+    if (!message_failure_report_valid(payload)) {
+        log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed list of failed members");
+        return;
+    }
+    if (reporter != NULL && !slice_equal(buffer_slice(&reporter->failed_ids), payload) &&
+        failure_report_replace(&reporter->failed_ids, payload) &&
+        replica->options.on_failure_report != NULL) {
+        replica->options.on_failure_report(replica->options.context);
+    }
+}
+
+size_t replica_failure_reporters(const struct replica *replica, const struct uuid *member,
+                                 size_t *voters, struct buffer *names)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    size_t count = 0;
+
+    *voters = 0;
+    for (size_t i = 0; i < configuration->count; i++) {
+        const raft_id id = configuration->servers[i].id;
+        const size_t before = count;
+        char name[GOSSIP_NAME_BYTES_MAX + 1];
+
+        if (!configuration->servers[i].voter) {
+            continue;
+        }
+        ++*voters;
+        if (id == replica->id) {
+            count += failure_report_has(&replica->failed_ids, member);
+        } else if (replica_peer_status_is_recent(replica, replica_peer_status_of(replica, id))) {
+            for (size_t k = 0; k < RAFT_SERVERS_MAX; k++) {
+                count += replica->reporters[k].id == id &&
+                         failure_report_has(&replica->reporters[k].failed_ids, member);
+            }
+        }
+        if (names != NULL && count > before) {
+            buffer_printf(names, "%s%s", before > 0 ? ", " : "",
+                          replica_server_name(replica, id, name, sizeof(name)));
+        }
+    }
+    return count;
+}
+
+void replica_failure_report_deinit(struct replica *replica)
+{
+    buffer_deinit(&replica->failed_ids);
+    for (size_t i = 0; i < RAFT_SERVERS_MAX; i++) {
+        buffer_deinit(&replica->reporters[i].failed_ids);
+    }
+}

@@ -427,7 +427,7 @@ struct session_ending {
     struct buffer keys; /* list of keys for the session end record */
 };
 
-enum { SESSION_OBITUARY_BYTES = 512 };
+enum { SESSION_END_RECORD_BYTES = 512 };
 
 /* Releases or deletes one held key. `record_key` is the session id followed by that key. */
 static int session_key_end(struct store_txn *txn, struct slice record_key, struct slice record,
@@ -446,10 +446,11 @@ static int session_key_end(struct store_txn *txn, struct slice record_key, struc
     if (rc != 0) {
         return rc;
     }
-    if (ending->stamp.obituaries != NULL && ending->keys.size < SESSION_OBITUARY_BYTES) {
+    if (ending->stamp.end_records != NULL && ending->keys.size < SESSION_END_RECORD_BYTES) {
         buffer_append_text(&ending->keys, ending->keys.size > 0 ? " " : "");
         buffer_append_slice(&ending->keys, key);
-        buffer_append_text(&ending->keys, ending->keys.size < SESSION_OBITUARY_BYTES ? "" : " ...");
+        buffer_append_text(&ending->keys,
+                           ending->keys.size < SESSION_END_RECORD_BYTES ? "" : " ...");
     }
     rc = ending->behavior == SESSION_DELETE ? kv_delete(txn, ending->index, key)
                                             : kv_lock_clear(txn, ending->index, key);
@@ -484,15 +485,15 @@ static int session_end(struct store_txn *txn, uint64_t index, struct session_sta
         .lock_delay_ns = session_lock_delay_effective_ns(&session),
     };
 
-    if (stamp.obituaries != NULL) {
-        buffer_append_slice(stamp.obituaries, session_id_slice(&ended));
-        buffer_put_string(stamp.obituaries, session.name);
-        buffer_put_string(stamp.obituaries, session.node);
+    if (stamp.end_records != NULL) {
+        buffer_append_slice(stamp.end_records, session_id_slice(&ended));
+        buffer_put_string(stamp.end_records, session.name);
+        buffer_put_string(stamp.end_records, session.node);
     }
     witness_tell(txn, WITNESS_SESSION_ENDS, &ended, check_id);
     rc = store_visit(txn, STORE_SESSION_KEY, session_id_slice(&ended), session_key_end, &ending);
-    if (stamp.obituaries != NULL) {
-        buffer_put_string(stamp.obituaries, buffer_slice(&ending.keys));
+    if (stamp.end_records != NULL) {
+        buffer_put_string(stamp.end_records, buffer_slice(&ending.keys));
     }
     buffer_deinit(&ending.keys);
     if (rc == 0) {

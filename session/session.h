@@ -67,7 +67,7 @@ struct session_stamp {
     /* Collects session end records for logging; may be NULL. It is not part of the replicated
      * state. Each session that ends appends its id and three strings: its name, its node, and a
      * space-separated list of its first few keys. */
-    struct buffer *obituaries;
+    struct buffer *end_records;
 };
 
 /* Callbacks for reading the catalog, so that session/ does not depend on server/. */

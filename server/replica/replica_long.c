@@ -44,8 +44,8 @@ static void long_on_work(uv_work_t *request)
     struct replica_long_work *work = request->data;
     const struct command_observer observer = {.context = work,
                                               .session_ended = long_on_ended,
-                                              .session_mourned =
-                                                  replica_observer_template.session_mourned,
+                                              .session_end_recorded =
+                                                  replica_observer_template.session_end_recorded,
                                               .answers = &work->answers};
 
     work->rc = store_write_begin(work->replica->store, &work->txn);

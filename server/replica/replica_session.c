@@ -34,7 +34,7 @@ static void session_on_ended(void *context, const struct uuid *id, struct slice 
 }
 
 /* From any thread. */
-static void session_on_mourned(const struct uuid *id, const struct command_obituary *was)
+static void session_on_end_record(const struct uuid *id, const struct command_session_end *was)
 {
     const bool routine =
         was->keys.size == 0 && slice_starts_with(was->cause, SLICE_LITERAL("destroyed"));
@@ -49,7 +49,8 @@ static void session_on_mourned(const struct uuid *id, const struct command_obitu
 
 const struct command_observer replica_observer_template = {.session_created = session_on_created,
                                                            .session_ended = session_on_ended,
-                                                           .session_mourned = session_on_mourned};
+                                                           .session_end_recorded =
+                                                               session_on_end_record};
 
 /* A new leader cannot know when sessions were renewed last: all start in full. Called once the
  * state holds all that earlier terms committed. */

@@ -88,7 +88,7 @@ struct apply {
     struct store_txn *txn;
     uint64_t index;  /* the state's: */
     uint64_t offset; /* so much above the log's */
-    size_t mourned;  /* bytes of stamp.obituaries that were told */
+    size_t recorded; /* bytes of stamp.obituaries that were told */
     struct session_stamp stamp;
     const struct command_observer *observer; /* may be NULL */
     struct command_result *result;
@@ -107,21 +107,21 @@ static void observe_ended(struct apply *apply, const struct uuid *id, struct sli
     if (apply->observer != NULL && apply->observer->session_ended != NULL) {
         apply->observer->session_ended(apply->observer->context, id, cause);
     }
-    if (apply->observer != NULL && apply->observer->session_mourned != NULL) {
-        const struct slice all = buffer_slice(apply->stamp.obituaries);
+    if (apply->observer != NULL && apply->observer->session_end_recorded != NULL) {
+        const struct slice all = buffer_slice(apply->stamp.end_records);
         struct reader it =
-            reader_from(slice_from(all.data + apply->mourned, all.size - apply->mourned));
-        struct command_obituary obituary = {.cause = cause};
+            reader_from(slice_from(all.data + apply->recorded, all.size - apply->recorded));
+        struct command_session_end end_record = {.cause = cause};
         struct slice whose;
 
         do { /* They are told in the order in which they ended. */
             whose = reader_bytes(&it, UUID_BYTES);
-            obituary.name = reader_string(&it);
-            obituary.node = reader_string(&it);
-            obituary.keys = reader_string(&it);
+            end_record.name = reader_string(&it);
+            end_record.node = reader_string(&it);
+            end_record.keys = reader_string(&it);
         } while (!it.failed && memcmp(whose.data, id->bytes, UUID_BYTES) != 0);
-        apply->mourned = it.failed ? apply->mourned : (size_t)(it.at - all.data);
-        apply->observer->session_mourned(id, &obituary);
+        apply->recorded = it.failed ? apply->recorded : (size_t)(it.at - all.data);
+        apply->observer->session_end_recorded(id, &end_record);
     }
 }
 
@@ -448,11 +448,12 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
     if (!command_decode(bytes, &command)) {
         return apply_unknown(bytes, &result->error);
     }
-    struct buffer obituaries = {0};
+    struct buffer end_records = {0};
     apply.stamp = (struct session_stamp){
         .term = term,
         .now_ms = command.now_ms,
-        .obituaries = observer != NULL && observer->session_mourned != NULL ? &obituaries : NULL};
+        .end_records =
+            observer != NULL && observer->session_end_recorded != NULL ? &end_records : NULL};
 
     int rc = restore_index_offset(txn, &apply.offset);
 
@@ -460,7 +461,7 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
     if (rc == 0) {
         rc = command.attested ? apply_attested(&apply, &command) : apply_command(&apply, &command);
     }
-    buffer_deinit(&obituaries);
+    buffer_deinit(&end_records);
     /* Every module's code that is an answer has become a refusal above. */
     assert(rc == 0 || (rc < 0 && rc > -100));
     return rc;

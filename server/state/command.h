@@ -173,7 +173,7 @@ struct command_result {
 struct slice command_answer(const struct command_result *result);
 
 /* What a session was, for the log. Borrowed. */
-struct command_obituary {
+struct command_session_end {
     struct slice name, node, keys, cause;
 };
 
@@ -182,8 +182,8 @@ struct command_observer {
     void *context;
     void (*session_created)(void *context, const struct session *session);
     void (*session_ended)(void *context, const struct uuid *id, struct slice cause);
-    void (*session_mourned)(const struct uuid *id,
-                            const struct command_obituary *obituary); /* may be NULL */
+    void (*session_end_recorded)(const struct uuid *id,
+                                 const struct command_session_end *end_record); /* may be NULL */
     /* Answers of transactions are appended here; NULL: nobody waits for them. */
     struct buffer *answers;
 };

@@ -2,7 +2,7 @@
 
 #include <assert.h>
 
-#include "kv/witness.h"
+#include "kv/journal_hook.h"
 
 /* A record: flags, LockIndex, CreateIndex, ModifyIndex (u64 each), session, then the value. */
 enum { KV_RECORD_HEAD_BYTES = 4 * sizeof(uint64_t) + UUID_BYTES };
@@ -191,11 +191,12 @@ static int kv_holder_change(struct store_txn *txn, struct slice key, const struc
         return STORE_OK;
     }
     if (!uuid_is_zero(from)) {
-        witness_tell(txn, to == NULL ? WITNESS_DELETED : WITNESS_RELEASED, from, key);
+        journal_hook_notify(txn, to == NULL ? JOURNAL_HOOK_DELETED : JOURNAL_HOOK_RELEASED, from,
+                            key);
         rc = kv_holding_change(txn, from, key, false);
     }
     if (rc == 0 && to != NULL && !uuid_is_zero(to)) {
-        witness_tell(txn, WITNESS_ACQUIRED, to, key);
+        journal_hook_notify(txn, JOURNAL_HOOK_ACQUIRED, to, key);
         rc = kv_holding_change(txn, to, key, true);
     }
     return rc;
@@ -310,7 +311,7 @@ int kv_lock(struct store_txn *txn, uint64_t index, struct slice key, struct slic
     }
     const bool held = uuid_equal(&previous.session, session);
     if (!held && !uuid_is_zero(&previous.session)) {
-        witness_tell(txn, WITNESS_REFUSED, session, key);
+        journal_hook_notify(txn, JOURNAL_HOOK_REFUSED, session, key);
         *granted = false;
         return STORE_OK;
     }

@@ -133,11 +133,11 @@ struct store_txn {
     struct store *store;
     void *mdb_txn;
     bool write;
-    struct buffer changes;   /* write: topics and keys noted, in order; see store_changes_* */
-    struct buffer scratch;   /* the caller's, for composed keys; freed with the transaction */
-    struct witness *witness; /* the caller's: see witness.h; NULL: none */
-    uint64_t tables_written; /* write: a bit for each enum store_table */
-    size_t kv_pages;         /* write: roughly how many pages of STORE_KV its puts have changed */
+    struct buffer changes; /* write: topics and keys noted, in order; see store_changes_* */
+    struct buffer scratch; /* the caller's, for composed keys; freed with the transaction */
+    struct journal_hook *journal_hook; /* the caller's: see journal_hook.h; NULL: none */
+    uint64_t tables_written;           /* write: a bit for each enum store_table */
+    size_t kv_pages; /* write: roughly how many pages of STORE_KV its puts have changed */
     /* The store's. */
     int failure;                         /* what broke the transaction, 0: nothing yet */
     uint64_t used_bytes;                 /* write: an upper estimate, for the limit */

@@ -4,7 +4,7 @@
 
 #include <assert.h>
 
-#include "kv/witness.h"
+#include "kv/journal_hook.h"
 
 #define SESSION_INDEX_NAME SLICE_LITERAL("sessions")
 #define SESSION_NS_PER_MS UINT64_C(1000000)
@@ -288,7 +288,7 @@ int session_create(struct store_txn *txn, const struct session_catalog *catalog,
              : store_put(txn, STORE_SESSION, session_id_slice(&created.id), buffer_slice(&record));
     buffer_deinit(&record);
     if (rc == 0) {
-        witness_tell(txn, WITNESS_SESSION_CREATED, &created.id, SLICE_EMPTY);
+        journal_hook_notify(txn, JOURNAL_HOOK_SESSION_CREATED, &created.id, SLICE_EMPTY);
         rc = session_node_change(txn, created.node, &created.id, true);
     }
     return rc != 0 ? rc : session_changed(txn, index, &created.id);
@@ -490,7 +490,7 @@ static int session_end(struct store_txn *txn, uint64_t index, struct session_sta
         buffer_put_string(stamp.end_records, session.name);
         buffer_put_string(stamp.end_records, session.node);
     }
-    witness_tell(txn, WITNESS_SESSION_ENDS, &ended, check_id);
+    journal_hook_notify(txn, JOURNAL_HOOK_SESSION_ENDS, &ended, check_id);
     rc = store_visit(txn, STORE_SESSION_KEY, session_id_slice(&ended), session_key_end, &ending);
     if (stamp.end_records != NULL) {
         buffer_put_string(stamp.end_records, buffer_slice(&ending.keys));
@@ -655,7 +655,7 @@ int session_lock(struct store_txn *txn, uint64_t index, struct session_stamp sta
         return rc;
     }
     if (delay_runs) {
-        witness_tell(txn, WITNESS_DELAYED, id, key);
+        journal_hook_notify(txn, JOURNAL_HOOK_DELAYED, id, key);
         *granted = false;
         *delayed = true;
         return STORE_OK;

@@ -70,7 +70,7 @@ static void reconcile_propose(struct reconcile *reconcile, const struct buffer *
 /* The verdict as an entry of the journal, which borrows from `name` and `witnesses`. */
 static struct journal_entry reconcile_testify(const struct reconcile *reconcile,
                                               enum catalog_member_status status, struct slice name,
-                                              struct buffer *witnesses)
+                                              struct buffer *reporters)
 {
     const struct membership *membership = reconcile->options.membership;
     struct journal_entry entry = {.kind = JOURNAL_MEMBER_FAILED, .text[JOURNAL_NODE] = name};
@@ -80,13 +80,13 @@ static struct journal_entry reconcile_testify(const struct reconcile *reconcile,
         entry.kind = status == CATALOG_MEMBER_ALIVE ? JOURNAL_MEMBER_ALIVE : JOURNAL_MEMBER_LEFT;
         return entry;
     }
-    for (size_t i = 0; i < membership_count(membership) && witnesses->size == 0; i++) {
+    for (size_t i = 0; i < membership_count(membership) && reporters->size == 0; i++) {
         const struct member *member = membership_at(membership, i);
 
         if (slice_equal_nocase(slice_from_text(member->name), name)) {
             (void)replica_failure_reporters(reconcile->options.replica, &member->id, &voters,
-                                            witnesses);
-            entry.text[JOURNAL_WITNESSES] = buffer_slice(witnesses);
+                                            reporters);
+            entry.text[JOURNAL_REPORTERS] = buffer_slice(reporters);
             entry.text[JOURNAL_DETAIL] =
                 slice_from_text(member->server_port != 0 ? "server" : "agent");
         }
@@ -107,11 +107,11 @@ static void reconcile_on_difference(void *context, enum catalog_member_status st
 
     log_write(LOG_INFO, "agent.leader", "member %.*s is %s", (int)name.size, name.data,
               texts[status]);
-    struct buffer witnesses = {0};
-    const struct journal_entry evidence = reconcile_testify(context, status, name, &witnesses);
+    struct buffer reporters = {0};
+    const struct journal_entry evidence = reconcile_testify(context, status, name, &reporters);
 
     reconcile_propose(context, command, &evidence);
-    buffer_deinit(&witnesses);
+    buffer_deinit(&reporters);
 }
 
 /* --- whom this server holds for failed --- */

@@ -399,17 +399,17 @@ static int apply_command(struct apply *apply, const struct command *command)
 
 static int apply_attested(struct apply *apply, const struct command *command)
 {
-    struct journal_witness witness = {.evidence = command->evidence,
-                                      .compared = command->type == COMMAND_KV &&
-                                                  command->kv.verb == COMMAND_KV_DELETE_CAS};
+    struct journal_recorder recorder = {.evidence = command->evidence,
+                                        .compared = command->type == COMMAND_KV &&
+                                                    command->kv.verb == COMMAND_KV_DELETE_CAS};
 
-    if (command->type == COMMAND_SESSION_DESTROY && witness.evidence.cause == JOURNAL_NO_CAUSE) {
-        witness.evidence.cause = JOURNAL_DESTROYED;
+    if (command->type == COMMAND_SESSION_DESTROY && recorder.evidence.cause == JOURNAL_NO_CAUSE) {
+        recorder.evidence.cause = JOURNAL_DESTROYED;
     }
-    witness.evidence.index = apply->index;
-    journal_witness_begin(&witness, apply->txn);
+    recorder.evidence.index = apply->index;
+    journal_recorder_begin(&recorder, apply->txn);
     const int rc = apply_command(apply, command);
-    const int written = journal_witness_end(&witness, apply->txn, rc == 0 && apply->result->ok);
+    const int written = journal_recorder_end(&recorder, apply->txn, rc == 0 && apply->result->ok);
 
     return rc != 0 ? rc : written;
 }

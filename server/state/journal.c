@@ -220,7 +220,7 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry)
     if (text[JOURNAL_SESSION].size == 0) {
         return catalog;
     }
-    for (int field = JOURNAL_SERVICE; field <= JOURNAL_WITNESSES && !catalog; field++) {
+    for (int field = JOURNAL_SERVICE; field <= JOURNAL_REPORTERS && !catalog; field++) {
         text[field] = SLICE_EMPTY;
     }
     return redact_may(caller, RESOURCE_SESSION, text[JOURNAL_NODE]) &&

@@ -12,7 +12,7 @@
 
 #include "kv/acl/caller.h"
 #include "kv/catalog/catalog.h"
-#include "kv/witness.h"
+#include "kv/journal_hook.h"
 
 enum {
     JOURNAL_BYTES_MAX = 16 * 1024 * 1024, /* of the journal in the store: the oldest entries go */
@@ -81,7 +81,7 @@ enum journal_field {
     JOURNAL_ADDRESS,
     JOURNAL_AGENT,
     JOURNAL_SERVER,
-    JOURNAL_WITNESSES,
+    JOURNAL_REPORTERS,
     JOURNAL_ACCESSOR,
     JOURNAL_TOKEN,
     JOURNAL_FIELDS
@@ -149,8 +149,8 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry);
 /* --- writing --- */
 
 /* Collects the entries of one command. */
-struct journal_witness {
-    struct witness witness;
+struct journal_recorder {
+    struct journal_hook journal_hook;
     struct journal_entry evidence; /* with index and time_ms; if it has a kind, the first entry */
     bool compared;                 /* the command is a deletion with ?cas */
     /* Private. */
@@ -163,10 +163,10 @@ struct journal_witness {
 
 /* Makes it the transaction's witness. The caller has set the public members, and zeroed the rest.
  */
-void journal_witness_begin(struct journal_witness *witness, struct store_txn *txn);
+void journal_recorder_begin(struct journal_recorder *recorder, struct store_txn *txn);
 /* Stores the entries; unless the command `happened`, only the locks that were refused. Returns 0
  * or a store error. */
-int journal_witness_end(struct journal_witness *witness, struct store_txn *txn, bool happened);
+int journal_recorder_end(struct journal_recorder *recorder, struct store_txn *txn, bool happened);
 /* The catalog tells of a check with a new status, and of an instance that is new, changed or gone.
  * No effect on a transaction without a witness. */
 void journal_see_check(struct store_txn *txn, const struct catalog_check *check);

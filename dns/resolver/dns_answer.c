@@ -53,7 +53,7 @@ static void resolver_begin(struct dns_resolver *r)
     r->service_answer = false;
     r->clipped = false;
     r->failed = false;
-    r->from_store = r->subject.kind != DNS_SUBJECT_FOREIGN;
+    r->from_store = r->target.kind != DNS_TARGET_FOREIGN;
     r->rcode = DNS_NOERROR;
     r->edns_echo = true;
     r->flags = DNS_FLAG_AA;
@@ -85,25 +85,25 @@ static void answer_zone(struct dns_resolver *r)
 
 static void answer_in_domain(struct dns_resolver *r)
 {
-    const struct dns_subject *subject = &r->subject;
+    const struct dns_target *target = &r->target;
     const struct dns_record soa = dns_record_soa(r);
 
-    switch (subject->kind) {
-    case DNS_SUBJECT_SERVICE:
-        dns_lookup_service(r, subject);
+    switch (target->kind) {
+    case DNS_TARGET_SERVICE:
+        dns_lookup_service(r, target);
         break;
-    case DNS_SUBJECT_NODE:
-        dns_lookup_node(r, subject);
+    case DNS_TARGET_NODE:
+        dns_lookup_node(r, target);
         break;
-    case DNS_SUBJECT_ADDRESS:
-        dns_lookup_address(r, subject);
+    case DNS_TARGET_ADDRESS:
+        dns_lookup_address(r, target);
         break;
-    case DNS_SUBJECT_INVALID:
+    case DNS_TARGET_INVALID:
         r->rcode = DNS_NXDOMAIN;
         dns_add_authority(r, &soa);
         break;
-    case DNS_SUBJECT_FOREIGN:
-    case DNS_SUBJECT_REVERSE:
+    case DNS_TARGET_FOREIGN:
+    case DNS_TARGET_REVERSE:
         assert(false && "not in the domain");
         break;
     }
@@ -113,7 +113,7 @@ static void answer_in_domain(struct dns_resolver *r)
  * fail; others are refused. */
 static void answer_not_ours(struct dns_resolver *r)
 {
-    const bool reverse = r->subject.kind == DNS_SUBJECT_REVERSE;
+    const bool reverse = r->target.kind == DNS_TARGET_REVERSE;
 
     r->forward = r->zone->config.recursor_count > 0;
     if (reverse || r->zone->config.recursor_count > 0) {
@@ -130,19 +130,19 @@ static void answer_question(struct dns_resolver *r)
 {
     const uint16_t type = r->query.type;
 
-    switch (r->subject.kind) {
-    case DNS_SUBJECT_FOREIGN:
+    switch (r->target.kind) {
+    case DNS_TARGET_FOREIGN:
         answer_not_ours(r);
         break;
-    case DNS_SUBJECT_REVERSE:
+    case DNS_TARGET_REVERSE:
         if (r->txn == NULL || !dns_lookup_reverse(r)) {
             answer_not_ours(r);
         }
         break;
-    case DNS_SUBJECT_INVALID:
-    case DNS_SUBJECT_SERVICE:
-    case DNS_SUBJECT_NODE:
-    case DNS_SUBJECT_ADDRESS:
+    case DNS_TARGET_INVALID:
+    case DNS_TARGET_SERVICE:
+    case DNS_TARGET_NODE:
+    case DNS_TARGET_ADDRESS:
         if (type == DNS_AXFR) {
             r->rcode = DNS_NOTIMP;
         } else if (r->txn == NULL) {
@@ -189,7 +189,7 @@ size_t dns_resolver_answer(struct dns_resolver *r, struct dns_zone *zone, struct
     r->tcp = tcp;
     r->now_s = now_s;
     r->random = random;
-    dns_subject_parse(zone, &r->query.name, r->query.type, &r->subject);
+    dns_target_parse(zone, &r->query.name, r->query.type, &r->target);
     resolver_begin(r);
     answer_question(r);
     return dns_message_write(r, out, out_bytes);

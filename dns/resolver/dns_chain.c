@@ -45,11 +45,11 @@ static struct slice chain_add_host(struct dns_resolver *r, struct chain *chain,
 }
 
 static struct slice chain_step_node(struct dns_resolver *r, struct chain *chain,
-                                    const struct dns_subject *subject, struct dns_name *owner)
+                                    const struct dns_target *target, struct dns_name *owner)
 {
     struct catalog_node node;
 
-    if (!dns_node_find(r, subject, &node)) {
+    if (!dns_node_find(r, target, &node)) {
         return SLICE_EMPTY;
     }
     const struct dns_place place =
@@ -74,23 +74,23 @@ static struct slice chain_step_node(struct dns_resolver *r, struct chain *chain,
 /* The addresses of a service's instances in random order, or the host name of one that has nothing
  * else. */
 static struct slice chain_step_service(struct dns_resolver *r, struct chain *chain,
-                                       const struct dns_subject *subject, struct dns_name *owner,
+                                       const struct dns_target *target, struct dns_name *owner,
                                        const struct dns_name_text *name)
 {
     const uint32_t list = ++r->list_count;
     const size_t first = r->instance_count;
     /* Else a question about many instances that lead to a name with many takes seconds. */
     const size_t count =
-        subject->matchless || subject->datacenter_unknown || r->look_count >= DNS_CHAIN_LOOKS_MAX
+        target->matchless || target->datacenter_unknown || r->look_count >= DNS_CHAIN_LOOKS_MAX
             ? 0
-            : dns_instances_collect(r, subject->service, subject->tag);
+            : dns_instances_collect(r, target->service, target->tag);
     const size_t begin = chain->count;
     const size_t limit = r->zone->config.a_record_limit;
     struct slice host = SLICE_EMPTY;
 
     if (!chain->in_service) {
         chain->in_service = true;
-        chain->ttl_s = dns_zone_service_ttl_s(r->zone, subject->service);
+        chain->ttl_s = dns_zone_service_ttl_s(r->zone, target->service);
     }
     chain->service_begins[chain->service_count++] = begin;
     for (size_t i = 0; i < count && chain->count - begin < dns_zone_udp_answers_max(r->zone) &&
@@ -127,7 +127,7 @@ static void chain_step_foreign(struct dns_resolver *r, struct chain *chain,
 /* One name further; returns the next, empty at the end. */
 static struct slice chain_step(struct dns_resolver *r, struct chain *chain, struct slice text)
 {
-    struct dns_subject subject;
+    struct dns_target target;
     struct dns_name_text name;
     struct dns_record record;
     struct dns_name *owner = dns_name_from_text(r, text, NULL);
@@ -142,23 +142,23 @@ static struct slice chain_step(struct dns_resolver *r, struct chain *chain, stru
     for (size_t at = 0; at < size; at += (size_t)name.wire[at] + 1) {
         name.labels[name.label_count++] = (uint8_t)at;
     }
-    dns_subject_parse(r->zone, &name, DNS_ANY, &subject);
-    subject.matchless = false; /* Registered like what it is compared with: nothing is escaped. */
-    switch (subject.kind) {
-    case DNS_SUBJECT_NODE:
-        return chain_step_node(r, chain, &subject, owner);
-    case DNS_SUBJECT_SERVICE:
-        return chain_step_service(r, chain, &subject, owner, &name);
-    case DNS_SUBJECT_ADDRESS:
-        if (dns_record_from_digits(r, subject.address, owner, &record)) {
+    dns_target_parse(r->zone, &name, DNS_ANY, &target);
+    target.matchless = false; /* Registered like what it is compared with: nothing is escaped. */
+    switch (target.kind) {
+    case DNS_TARGET_NODE:
+        return chain_step_node(r, chain, &target, owner);
+    case DNS_TARGET_SERVICE:
+        return chain_step_service(r, chain, &target, owner, &name);
+    case DNS_TARGET_ADDRESS:
+        if (dns_record_from_digits(r, target.address, owner, &record)) {
             chain_add(chain, record);
         }
         break;
-    case DNS_SUBJECT_FOREIGN:
-    case DNS_SUBJECT_REVERSE:
+    case DNS_TARGET_FOREIGN:
+    case DNS_TARGET_REVERSE:
         chain_step_foreign(r, chain, &name);
         break;
-    case DNS_SUBJECT_INVALID:
+    case DNS_TARGET_INVALID:
         break;
     }
     return SLICE_EMPTY;

@@ -195,15 +195,15 @@ static void service_answer_srv(struct dns_resolver *r, const struct ask *ask, si
     }
 }
 
-void dns_lookup_service(struct dns_resolver *r, const struct dns_subject *subject)
+void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target)
 {
-    if (subject->service.size == 0 && !subject->datacenter_unknown) {
+    if (target->service.size == 0 && !target->datacenter_unknown) {
         r->rcode = DNS_SERVFAIL; /* Consul's own failure, for "_._tcp.service". */
         return;
     }
-    const size_t count = subject->matchless || subject->datacenter_unknown
+    const size_t count = target->matchless || target->datacenter_unknown
                              ? 0
-                             : dns_instances_collect(r, subject->service, subject->tag);
+                             : dns_instances_collect(r, target->service, target->tag);
 
     if (count == 0) {
         answer_unknown(r);
@@ -212,7 +212,7 @@ void dns_lookup_service(struct dns_resolver *r, const struct dns_subject *subjec
     r->look_count = 0; /* From here on, for names. */
     const struct ask ask = {
         .type = r->query.type,
-        .ttl_s = dns_zone_service_ttl_s(r->zone, subject->service),
+        .ttl_s = dns_zone_service_ttl_s(r->zone, target->service),
         .owner = &r->question_name,
         .wire = r->query.name.wire,
         .wire_size = r->query.name.size,
@@ -233,16 +233,16 @@ void dns_lookup_service(struct dns_resolver *r, const struct dns_subject *subjec
 
 /* --- nodes, addresses --- */
 
-bool dns_node_find(struct dns_resolver *r, const struct dns_subject *subject,
+bool dns_node_find(struct dns_resolver *r, const struct dns_target *target,
                    struct catalog_node *out)
 {
-    struct dns_mirrored mirrored = {.name = subject->node};
+    struct dns_mirrored mirrored = {.name = target->node};
 
-    if (subject->matchless || subject->datacenter_unknown || !dns_token_ok(r)) {
+    if (target->matchless || target->datacenter_unknown || !dns_token_ok(r)) {
         return false;
     }
-    dns_mirror_note(r, DNS_MIRROR_NODE, subject->node);
-    return dns_mirror_has(r, DNS_MIRROR_NODE, subject->node, &mirrored) &&
+    dns_mirror_note(r, DNS_MIRROR_NODE, target->node);
+    return dns_mirror_has(r, DNS_MIRROR_NODE, target->node, &mirrored) &&
            dns_store_read_ok(r, catalog_node_find(r->txn, mirrored.name, out)) &&
            caller_sees(&r->zone->caller, out->name, SLICE_EMPTY);
 }
@@ -298,7 +298,7 @@ static size_t node_records(struct dns_resolver *r, const struct catalog_node *no
     return 0;
 }
 
-void dns_lookup_node(struct dns_resolver *r, const struct dns_subject *subject)
+void dns_lookup_node(struct dns_resolver *r, const struct dns_target *target)
 {
     const uint16_t type = r->query.type;
     struct catalog_node node;
@@ -306,7 +306,7 @@ void dns_lookup_node(struct dns_resolver *r, const struct dns_subject *subject)
     if (type != DNS_A && type != DNS_AAAA && type != DNS_ANY && type != DNS_TXT) {
         return; /* Nothing, whether the node is there or not. */
     }
-    if (!dns_node_find(r, subject, &node)) {
+    if (!dns_node_find(r, target, &node)) {
         answer_unknown(r);
         return;
     }
@@ -330,20 +330,20 @@ static struct dns_name *lower_question_name(struct dns_resolver *r)
 }
 
 /* Consul looks at the size first, and at what it takes for digits only if that fits. */
-static bool address_has_size(const struct dns_subject *subject)
+static bool address_has_size(const struct dns_target *target)
 {
-    return subject->shown_size / 2 == 4 || subject->shown_size / 2 == 16;
+    return target->shown_size / 2 == 4 || target->shown_size / 2 == 16;
 }
 
-void dns_lookup_address(struct dns_resolver *r, const struct dns_subject *subject)
+void dns_lookup_address(struct dns_resolver *r, const struct dns_target *target)
 {
     struct dns_record record;
     struct dns_name *owner = lower_question_name(r);
 
-    if (!address_has_size(subject) || owner == NULL) {
+    if (!address_has_size(target) || owner == NULL) {
         return;
     }
-    if (!dns_record_from_digits(r, subject->address, owner, &record)) {
+    if (!dns_record_from_digits(r, target->address, owner, &record)) {
         answer_unknown(r);
         return;
     }

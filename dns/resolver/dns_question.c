@@ -53,16 +53,16 @@ static size_t escape_bytes(uint8_t byte)
 }
 
 /* Joins labels [begin, end) with dots into `out`; returns the text. */
-static struct slice join_labels(struct dns_subject *subject, size_t *used, const uint8_t *lower,
+static struct slice join_labels(struct dns_target *target, size_t *used, const uint8_t *lower,
                                 const struct dns_name_text *name, size_t begin, size_t end)
 {
-    char *out = subject->text + *used;
+    char *out = target->text + *used;
     size_t size = 0;
 
     for (size_t i = begin; i < end; i++) {
         const struct slice label = label_at(lower, name, i);
 
-        assert(*used + size + label.size + 1 <= sizeof(subject->text));
+        assert(*used + size + label.size + 1 <= sizeof(target->text));
         if (i > begin) {
             out[size++] = '.';
         }
@@ -71,28 +71,28 @@ static struct slice join_labels(struct dns_subject *subject, size_t *used, const
         for (size_t j = 0; j < label.size; j++) {
             const size_t more = escape_bytes((uint8_t)label.data[j]);
 
-            subject->matchless = subject->matchless || more > 0;
-            subject->shown_size += more;
+            target->matchless = target->matchless || more > 0;
+            target->shown_size += more;
         }
-        subject->shown_size += label.size;
+        target->shown_size += label.size;
     }
     *used += size;
     return slice_from(out, size);
 }
 
-static enum dns_subject_kind keyword_kind(struct slice label)
+static enum dns_target_kind keyword_kind(struct slice label)
 {
     static const struct {
         struct slice word;
-        enum dns_subject_kind kind;
+        enum dns_target_kind kind;
     } keywords[] = {
-        {SLICE_LITERAL("service"), DNS_SUBJECT_SERVICE},
-        {SLICE_LITERAL("node"), DNS_SUBJECT_NODE},
-        {SLICE_LITERAL("addr"), DNS_SUBJECT_ADDRESS},
+        {SLICE_LITERAL("service"), DNS_TARGET_SERVICE},
+        {SLICE_LITERAL("node"), DNS_TARGET_NODE},
+        {SLICE_LITERAL("addr"), DNS_TARGET_ADDRESS},
         /* Prepared queries and Connect are not there: every name of theirs is unknown. */
-        {SLICE_LITERAL("query"), DNS_SUBJECT_INVALID},
-        {SLICE_LITERAL("connect"), DNS_SUBJECT_INVALID},
-        {SLICE_LITERAL("ingress"), DNS_SUBJECT_INVALID},
+        {SLICE_LITERAL("query"), DNS_TARGET_INVALID},
+        {SLICE_LITERAL("connect"), DNS_TARGET_INVALID},
+        {SLICE_LITERAL("ingress"), DNS_TARGET_INVALID},
     };
 
     for (size_t i = 0; i < sizeof(keywords) / sizeof(keywords[0]); i++) {
@@ -100,10 +100,10 @@ static enum dns_subject_kind keyword_kind(struct slice label)
             return keywords[i].kind;
         }
     }
-    return DNS_SUBJECT_FOREIGN; /* no keyword */
+    return DNS_TARGET_FOREIGN; /* no keyword */
 }
 
-static void parse_service(struct dns_subject *subject, const uint8_t *lower,
+static void parse_service(struct dns_target *target, const uint8_t *lower,
                           const struct dns_name_text *name, size_t count)
 {
     const struct slice first = label_at(lower, name, 0);
@@ -111,51 +111,51 @@ static void parse_service(struct dns_subject *subject, const uint8_t *lower,
     size_t used = 0;
 
     if (count == 2 && first.data[0] == '_' && last.data[0] == '_') { /* _service._tag */
-        subject->service = join_labels(subject, &used, lower, name, 0, 1);
-        subject->tag = join_labels(subject, &used, lower, name, 1, 2);
-        subject->service = slice_from(subject->service.data + 1, subject->service.size - 1);
-        subject->tag = slice_from(subject->tag.data + 1, subject->tag.size - 1);
-        if (slice_equal(subject->tag, SLICE_LITERAL("tcp"))) {
-            subject->tag.size = 0; /* RFC 2782's protocol, no tag */
+        target->service = join_labels(target, &used, lower, name, 0, 1);
+        target->tag = join_labels(target, &used, lower, name, 1, 2);
+        target->service = slice_from(target->service.data + 1, target->service.size - 1);
+        target->tag = slice_from(target->tag.data + 1, target->tag.size - 1);
+        if (slice_equal(target->tag, SLICE_LITERAL("tcp"))) {
+            target->tag.size = 0; /* RFC 2782's protocol, no tag */
         }
         return;
     }
-    subject->service = join_labels(subject, &used, lower, name, count - 1, count);
-    subject->tag = join_labels(subject, &used, lower, name, 0, count - 1);
+    target->service = join_labels(target, &used, lower, name, count - 1, count);
+    target->tag = join_labels(target, &used, lower, name, 0, count - 1);
 }
 
 /* `domain_index` is the index of the domain's first label: what is left of it is looked at. */
-static void parse_below_domain(const struct dns_zone *zone, struct dns_subject *subject,
+static void parse_below_domain(const struct dns_zone *zone, struct dns_target *target,
                                const uint8_t *lower, const struct dns_name_text *name,
                                size_t domain_index, uint16_t type)
 {
     size_t count = 0; /* of labels left of the keyword */
     size_t suffix = 0;
-    enum dns_subject_kind kind = DNS_SUBJECT_FOREIGN;
+    enum dns_target_kind kind = DNS_TARGET_FOREIGN;
 
-    for (size_t i = domain_index; i > 0 && kind == DNS_SUBJECT_FOREIGN; i--) {
+    for (size_t i = domain_index; i > 0 && kind == DNS_TARGET_FOREIGN; i--) {
         const struct slice label = label_at(lower, name, i - 1);
 
         kind = keyword_kind(label);
-        if (kind != DNS_SUBJECT_FOREIGN) {
+        if (kind != DNS_TARGET_FOREIGN) {
             count = i - 1;
             suffix = i;
         } else if (type == DNS_SRV && label.data[0] == '_') { /* the word may be left out */
-            kind = DNS_SUBJECT_SERVICE;
+            kind = DNS_TARGET_SERVICE;
             count = i;
             suffix = i;
         }
     }
-    if (kind == DNS_SUBJECT_FOREIGN || kind == DNS_SUBJECT_INVALID || count == 0) {
+    if (kind == DNS_TARGET_FOREIGN || kind == DNS_TARGET_INVALID || count == 0) {
         return;
     }
     size_t suffix_count = domain_index - suffix; /* of labels right of the keyword */
     size_t used = 0;
 
-    if (kind == DNS_SUBJECT_ADDRESS) { /* What stands right of "addr" does not matter. */
+    if (kind == DNS_TARGET_ADDRESS) { /* What stands right of "addr" does not matter. */
         if (count == 1) {
-            subject->address = join_labels(subject, &used, lower, name, 0, 1);
-            subject->kind = kind;
+            target->address = join_labels(target, &used, lower, name, 0, 1);
+            target->kind = kind;
         }
         return;
     }
@@ -165,19 +165,19 @@ static void parse_below_domain(const struct dns_zone *zone, struct dns_subject *
     if (suffix_count > 1) {
         return;
     }
-    subject->datacenter_unknown =
+    target->datacenter_unknown =
         suffix_count == 1 &&
         !slice_equal(label_at(lower, name, suffix), slice_from_text(zone->datacenter));
-    subject->kind = kind;
-    if (kind == DNS_SUBJECT_NODE) {
-        subject->node = join_labels(subject, &used, lower, name, 0, count);
+    target->kind = kind;
+    if (kind == DNS_TARGET_NODE) {
+        target->node = join_labels(target, &used, lower, name, 0, count);
     } else {
-        parse_service(subject, lower, name, count);
+        parse_service(target, lower, name, count);
     }
 }
 
-void dns_subject_parse(const struct dns_zone *zone, const struct dns_name_text *name, uint16_t type,
-                       struct dns_subject *out)
+void dns_target_parse(const struct dns_zone *zone, const struct dns_name_text *name, uint16_t type,
+                      struct dns_target *out)
 {
     static const struct dns_suffix arpa = {.wire = "\4arpa", .size = sizeof("\4arpa")};
     uint8_t lower[DNS_NAME_BYTES_MAX];
@@ -187,7 +187,7 @@ void dns_subject_parse(const struct dns_zone *zone, const struct dns_name_text *
     for (size_t i = 0; i < name->size; i++) {
         lower[i] = (uint8_t)slice_lower((char)name->wire[i]);
     }
-    out->kind = DNS_SUBJECT_FOREIGN;
+    out->kind = DNS_TARGET_FOREIGN;
     out->in_domain = false;
     out->datacenter_unknown = false;
     out->matchless = false;
@@ -203,7 +203,7 @@ void dns_subject_parse(const struct dns_zone *zone, const struct dns_name_text *
     }
     if (begin < 0 || begin == name->label_count) { /* Below the root it may be both. */
         if (suffix_begins_at(lower, name, &arpa) >= 0) {
-            out->kind = DNS_SUBJECT_REVERSE;
+            out->kind = DNS_TARGET_REVERSE;
             return;
         }
     }
@@ -211,7 +211,7 @@ void dns_subject_parse(const struct dns_zone *zone, const struct dns_name_text *
         return;
     }
     out->in_domain = in_domain >= 0;
-    out->kind = DNS_SUBJECT_INVALID;
+    out->kind = DNS_TARGET_INVALID;
     parse_below_domain(zone, out, lower, name, (size_t)begin, type);
 }
 

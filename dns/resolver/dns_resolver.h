@@ -72,17 +72,17 @@ size_t dns_zone_udp_answers_max(const struct dns_zone *zone);
 
 /* --- questions (NOTES-dns-cli, section 3) --- */
 
-enum dns_subject_kind {
-    DNS_SUBJECT_FOREIGN, /* not ours */
-    DNS_SUBJECT_REVERSE, /* below arpa */
-    DNS_SUBJECT_INVALID, /* ours, but no such form of name */
-    DNS_SUBJECT_SERVICE,
-    DNS_SUBJECT_NODE,
-    DNS_SUBJECT_ADDRESS,
+enum dns_target_kind {
+    DNS_TARGET_FOREIGN, /* not ours */
+    DNS_TARGET_REVERSE, /* below arpa */
+    DNS_TARGET_INVALID, /* ours, but no such form of name */
+    DNS_TARGET_SERVICE,
+    DNS_TARGET_NODE,
+    DNS_TARGET_ADDRESS,
 };
 
-struct dns_subject {
-    enum dns_subject_kind kind;
+struct dns_target {
+    enum dns_target_kind kind;
     bool in_domain;          /* the name ends in the primary domain, not the other one */
     bool datacenter_unknown; /* another one is named: nothing is found there */
     bool matchless; /* holds bytes that Consul compares in escaped form: nothing is called so */
@@ -94,8 +94,8 @@ struct dns_subject {
     size_t shown_size; /* of all of these with bytes escaped as Consul escapes them, dots apart */
 };
 
-void dns_subject_parse(const struct dns_zone *zone, const struct dns_name_text *name, uint16_t type,
-                       struct dns_subject *out);
+void dns_target_parse(const struct dns_zone *zone, const struct dns_name_text *name, uint16_t type,
+                      struct dns_target *out);
 
 struct dns_ip {
     uint8_t size; /* 4 or 16; 0: none */
@@ -274,7 +274,7 @@ struct dns_resolver {
     bool tcp;
     bool failed; /* reading the store failed */
     struct dns_query query;
-    struct dns_subject subject;
+    struct dns_target target;
     struct dns_name question_name;
     enum dns_rcode rcode;
     uint16_t flags; /* AA, RA, TC of the answer */
@@ -420,11 +420,11 @@ size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_servi
                         struct dns_record *records);
 
 /* dns_lookup.c: each fills the resolver's sections. */
-void dns_lookup_service(struct dns_resolver *r, const struct dns_subject *subject);
-void dns_lookup_node(struct dns_resolver *r, const struct dns_subject *subject);
-void dns_lookup_address(struct dns_resolver *r, const struct dns_subject *subject);
+void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target);
+void dns_lookup_node(struct dns_resolver *r, const struct dns_target *target);
+void dns_lookup_address(struct dns_resolver *r, const struct dns_target *target);
 /* The node that is asked for; false: there is none. Valid as long as the transaction. */
-bool dns_node_find(struct dns_resolver *r, const struct dns_subject *subject,
+bool dns_node_find(struct dns_resolver *r, const struct dns_target *target,
                    struct catalog_node *out);
 /* NS records of the zone into `records`, at most DNS_NAME_SERVERS_MAX; their addresses into the
  * additional section. */

@@ -53,7 +53,7 @@ size_t dns_worker_answer(struct dns_worker *worker, const struct dns_asker *aske
     if (!asker->again) {
         dns_worker_count(worker, asker->conn == NULL ? DNS_COUNT_UDP : DNS_COUNT_TCP);
         if (resolver->from_store) {
-            dns_worker_count(worker, resolver->subject.kind == DNS_SUBJECT_REVERSE
+            dns_worker_count(worker, resolver->target.kind == DNS_TARGET_REVERSE
                                          ? DNS_COUNT_REVERSE
                                          : DNS_COUNT_DOMAIN);
         }

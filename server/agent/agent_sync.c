@@ -23,7 +23,7 @@ struct agent_proposal {
     struct agent_proposal *next, *previous;
     enum agent_proposal_kind kind;
     struct slice token;                                              /* borrowed until it is sent */
-    struct agent_proposal_object subject;                            /* id NULL for the node */
+    struct agent_proposal_object object;                             /* id NULL for the node */
     struct agent_proposal_object checks[AGENT_PROPOSAL_OBJECTS_MAX]; /* sent with a service */
     size_t check_count;
 };
@@ -248,7 +248,7 @@ static void agent_compare_node(struct agent *agent, const struct catalog_node *t
 
 static void agent_proposal_free(struct agent_proposal *proposal)
 {
-    free(proposal->subject.id);
+    free(proposal->object.id);
     for (size_t i = 0; i < proposal->check_count; i++) {
         free(proposal->checks[i].id);
     }
@@ -362,16 +362,16 @@ static void agent_proposal_settle(struct agent *agent, const struct agent_propos
 {
     switch (proposal->kind) {
     case AGENT_PROPOSAL_NODE:
-        if (agent_sync_settle(&agent->node, proposal->subject.generation, outcome) &&
+        if (agent_sync_settle(&agent->node, proposal->object.generation, outcome) &&
             outcome == AGENT_OUTCOME_DONE) {
             log_write(LOG_INFO, "agent", "Synced node info");
         }
         break;
     case AGENT_PROPOSAL_SERVICE:
-        agent_proposal_settle_service(agent, &proposal->subject, outcome);
+        agent_proposal_settle_service(agent, &proposal->object, outcome);
         break;
     case AGENT_PROPOSAL_CHECK:
-        agent_proposal_settle_check(agent, &proposal->subject, outcome);
+        agent_proposal_settle_check(agent, &proposal->object, outcome);
         break;
     }
     for (size_t i = 0; i < proposal->check_count; i++) {
@@ -403,7 +403,7 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
 
         outcome = AGENT_OUTCOME_DENIED;
         log_write(LOG_WARN, "agent", "%s blocked by ACLs: id=%s error=\"%s\"", what[proposal->kind],
-                  proposal->subject.id != NULL ? proposal->subject.id : agent->node_id, failure);
+                  proposal->object.id != NULL ? proposal->object.id : agent->node_id, failure);
     }
     proposal->next->previous = proposal->previous;
     proposal->previous->next = proposal->next;
@@ -533,7 +533,7 @@ static void agent_send_service(struct agent *agent, struct agent_service *servic
     struct buffer checks = {0};
 
     if (proposal == NULL ||
-        !agent_proposal_note(&proposal->subject, service->id, service->sync.generation)) {
+        !agent_proposal_note(&proposal->object, service->id, service->sync.generation)) {
         free(proposal);
         agent_sync_failed(agent, "out of memory");
         return;
@@ -573,7 +573,7 @@ static void agent_send_check(struct agent *agent, struct agent_check *check)
     struct catalog_check record;
 
     if (proposal == NULL ||
-        !agent_proposal_note(&proposal->subject, check->id, check->sync.generation)) {
+        !agent_proposal_note(&proposal->object, check->id, check->sync.generation)) {
         free(proposal);
         agent_sync_failed(agent, "out of memory");
         return;

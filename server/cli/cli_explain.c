@@ -108,7 +108,7 @@ static void print_events(const json_t *events)
 }
 
 /* Prints the explanation oldest first, so that the newest lines stay visible in a terminal. */
-static void print_answer(const json_t *answer, const char *subject, const char *name)
+static void print_answer(const json_t *answer, const char *target, const char *name)
 {
     const json_t *spans = json_object_get(answer, "Spans");
     const json_t *events = json_object_get(answer, "Events");
@@ -121,11 +121,11 @@ static void print_answer(const json_t *answer, const char *subject, const char *
     if (json_object_get(answer, "JournalBegins") == NULL) {
         (void)printf("The journal is empty. Either disable_journal is set, or a server runs a "
                      "version that has no journal.\n");
-    } else if (json_array_size(strcmp(subject, "key") == 0 ? spans : events) == 0) {
+    } else if (json_array_size(strcmp(target, "key") == 0 ? spans : events) == 0) {
         (void)printf(
             "The journal (kept since %s) has no history of %s %s in this time range.\nCheck the "
             "name, and check that the token can read sessions and nodes.\n",
-            local_time(answer, "JournalBegins", "%F %T", begins), subject, name);
+            local_time(answer, "JournalBegins", "%F %T", begins), target, name);
     }
     print_events(events);
     for (size_t i = 0; i < json_array_size(spans); i++) {
@@ -138,13 +138,13 @@ static void print_answer(const json_t *answer, const char *subject, const char *
 
 int cli_explain(const struct cli_call *call)
 {
-    const char *subject = call->argc == 2 ? call->argv[0] : "key";
+    const char *target = call->argc == 2 ? call->argv[0] : "key";
     const char *since = cli_option_text(call, "since");
     struct buffer path = {0}, escaped = {0};
     struct errmsg err = {"out of memory"};
 
-    if (call->argc == 0 || (strcmp(subject, "key") != 0 && strcmp(subject, "node") != 0 &&
-                            strcmp(subject, "service") != 0)) {
+    if (call->argc == 0 || (strcmp(target, "key") != 0 && strcmp(target, "node") != 0 &&
+                            strcmp(target, "service") != 0)) {
         return cli_misuse(call,
                           "Specify KEY, \"node NAME\" or \"service NAME\" after the options.");
     }
@@ -153,7 +153,7 @@ int cli_explain(const struct cli_call *call)
     cli_put_key(&escaped, name);
     buffer_append_char(&escaped, 0);
     /* Use a stale read, because this command is often run while the cluster has no leader. */
-    buffer_printf(&path, "/v1/operator/explain/%s/%s?stale&since=", subject,
+    buffer_printf(&path, "/v1/operator/explain/%s/%s?stale&since=", target,
                   escaped.failed ? "" : escaped.data + strlen("/v1/kv/"));
     cli_put_escaped(&path, since != NULL ? since : "");
     buffer_append_char(&path, 0);
@@ -168,7 +168,7 @@ int cli_explain(const struct cli_call *call)
         (void)json_dumpf(answer, stdout, JSON_INDENT(4) | JSON_REAL_PRECISION(12));
         (void)putchar('\n');
     } else {
-        print_answer(answer, subject, name);
+        print_answer(answer, target, name);
     }
     if (json_is_false(json_object_get(answer, "KnownLeader"))) {
         (void)fprintf(stderr, "\nThe server that responded has NO LEADER. Events since it lost the "

@@ -111,8 +111,8 @@ static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_en
 {
     const struct explain_question *question = &inquiry->question;
 
-    if (explain_is_about(entry, question->subject, question->name)) {
-        return question->subject == JOURNAL_KEY || entry->text[JOURNAL_KEY].size == 0 ||
+    if (explain_is_about(entry, question->target, question->name)) {
+        return question->target == JOURNAL_KEY || entry->text[JOURNAL_KEY].size == 0 ||
                caller_may(question->caller, RESOURCE_KEY, entry->text[JOURNAL_KEY],
                           question->key_access);
     }
@@ -120,7 +120,7 @@ static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_en
         (entry->kind == JOURNAL_LEADER_ELECTED && (inquiry->count > 0 || entry->since_ms != 0))) {
         return true;
     }
-    return question->subject == JOURNAL_SERVICE
+    return question->target == JOURNAL_SERVICE
                ? inquiry->count > 0 && is_of_member(entry->kind) &&
                      node_runs(inquiry->txn, entry->text[JOURNAL_NODE], question->name)
                : entry->kind == JOURNAL_SENDER_MUTED;
@@ -382,7 +382,7 @@ static void inquiry_put_head(struct inquiry *inquiry, struct buffer *out)
     put_time(out, "JournalBegins", inquiry->begins_ms);
     json_member_bool(out, "Truncated", more && inquiry->events[0].time_ms >= question->since_ms);
     json_member_open(out, "Spans", '[');
-    if (question->subject == JOURNAL_KEY) {
+    if (question->target == JOURNAL_KEY) {
         inquiry_put_spans(inquiry, out);
     }
     buffer_append_char(out, ']');

@@ -11,7 +11,7 @@
 enum { EXPLAIN_EVENTS_MAX = 200 }; /* events in one explanation; older events are omitted */
 
 struct explain_question {
-    enum journal_field subject; /* type of `name`: JOURNAL_KEY, JOURNAL_NODE or JOURNAL_SERVICE */
+    enum journal_field target; /* type of `name`: JOURNAL_KEY, JOURNAL_NODE or JOURNAL_SERVICE */
     struct slice name;
     /* Entries that this caller may not read are neither shown nor used as evidence. */
     const struct caller *caller;

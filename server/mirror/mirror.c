@@ -28,7 +28,7 @@ static const struct rate rate_absent = {.limited = true, .per_second = 16, .burs
 /* A subject that changes all the time is asked for so often. */
 static const struct rate rate_changes = {.limited = true, .per_second = 10, .burst = 20};
 
-struct subject {
+struct mirror_entry {
     bool used;
     bool asking;     /* a fetch is under way, */
     bool stale;      /* to which any server may answer, */
@@ -55,12 +55,12 @@ struct mirror {
     unsigned confirming; /* fetches that mirror_confirm waits for */
     bool confirm_good;
     size_t count; /* places that were ever used: the rest is memory that nobody touched */
-    struct subject subjects[MIRROR_SUBJECTS_MAX];
+    struct mirror_entry entries[MIRROR_ENTRIES_MAX];
 };
 
-static struct slice subject_name(const struct subject *subject)
+static struct slice entry_name(const struct mirror_entry *entry)
 {
-    return slice_from(subject->name, subject->name_size);
+    return slice_from(entry->name, entry->name_size);
 }
 
 static bool bucket_take(struct rate_bucket *bucket, const struct rate *rate, uint64_t now_ms)
@@ -69,38 +69,37 @@ static bool bucket_take(struct rate_bucket *bucket, const struct rate *rate, uin
 }
 
 /* When somebody asked for it last; DNS threads note that by the second. */
-static uint64_t subject_asked_ms(const struct mirror *mirror, struct subject *subject)
+static uint64_t entry_asked_ms(const struct mirror *mirror, struct mirror_entry *entry)
 {
-    const uint64_t noted_ms =
-        1000 * (uint64_t)mirror->options.asked_s(mirror->options.context, subject->kind,
-                                                 subject_name(subject));
+    const uint64_t noted_ms = 1000 * (uint64_t)mirror->options.asked_s(
+                                         mirror->options.context, entry->kind, entry_name(entry));
 
-    if (noted_ms > subject->asked_ms) {
-        subject->asked_ms = noted_ms;
+    if (noted_ms > entry->asked_ms) {
+        entry->asked_ms = noted_ms;
     }
-    return subject->asked_ms;
+    return entry->asked_ms;
 }
 
 /* A name that nobody is known to have. */
-static bool subject_is_absent(const struct subject *subject)
+static bool entry_is_absent(const struct mirror_entry *entry)
 {
-    return subject->index == 0 || !subject->exists;
+    return entry->index == 0 || !entry->exists;
 }
 
-static unsigned subject_place(const struct mirror *mirror, const struct subject *subject)
+static unsigned entry_place(const struct mirror *mirror, const struct mirror_entry *entry)
 {
-    return (unsigned)(subject - mirror->subjects);
+    return (unsigned)(entry - mirror->entries);
 }
 
 /* --- confirmations --- */
 
-static void confirm_done(struct mirror *mirror, struct subject *subject, bool good)
+static void confirm_done(struct mirror *mirror, struct mirror_entry *entry, bool good)
 {
-    if (!subject->confirming) {
+    if (!entry->confirming) {
         return;
     }
     assert(mirror->confirming > 0);
-    subject->confirming = false;
+    entry->confirming = false;
     mirror->confirm_good = mirror->confirm_good && good;
     if (--mirror->confirming == 0) {
         mirror->options.on_confirmed(mirror->options.context, mirror->confirm_good);
@@ -109,58 +108,58 @@ static void confirm_done(struct mirror *mirror, struct subject *subject, bool go
 
 /* --- asking --- */
 
-static void subject_stop(struct mirror *mirror, struct subject *subject)
+static void entry_stop(struct mirror *mirror, struct mirror_entry *entry)
 {
-    if (subject->asking) {
-        mirror->options.cancel(mirror->options.context, subject_place(mirror, subject));
-        subject->asking = false;
+    if (entry->asking) {
+        mirror->options.cancel(mirror->options.context, entry_place(mirror, entry));
+        entry->asking = false;
     }
 }
 
-static void subject_failed(struct mirror *mirror, struct subject *subject, uint64_t now_ms)
+static void entry_failed(struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
 {
-    const unsigned doublings = subject->failures < 5 ? subject->failures : 5;
-    const uint64_t most_ms = subject->index == 0 ? RETRY_WANTED_MS_MAX : RETRY_MS_MAX;
+    const unsigned doublings = entry->failures < 5 ? entry->failures : 5;
+    const uint64_t most_ms = entry->index == 0 ? RETRY_WANTED_MS_MAX : RETRY_MS_MAX;
     const uint64_t retry_ms = (uint64_t)RETRY_MS_MIN << doublings;
 
-    subject->failures++;
-    subject->due_ms = now_ms + (retry_ms < most_ms ? retry_ms : most_ms);
-    if (subject->index == 0 && !subject->stale) {
-        subject->due_ms = now_ms; /* The next try is for any server. */
+    entry->failures++;
+    entry->due_ms = now_ms + (retry_ms < most_ms ? retry_ms : most_ms);
+    if (entry->index == 0 && !entry->stale) {
+        entry->due_ms = now_ms; /* The next try is for any server. */
     }
-    confirm_done(mirror, subject, false);
+    confirm_done(mirror, entry, false);
 }
 
-static void subject_ask(struct mirror *mirror, struct subject *subject, uint64_t now_ms)
+static void entry_ask(struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
 {
-    const bool first = subject->index == 0;
+    const bool first = entry->index == 0;
 
-    assert(!subject->asking);
+    assert(!entry->asking);
     /* What nobody told of so far is asked of the leader and of any server in turns. */
-    subject->stale = first && subject->failures % 2 == 1;
+    entry->stale = first && entry->failures % 2 == 1;
     const struct mirror_fetch fetch = {
-        .kind = subject->kind,
-        .name = subject_name(subject),
-        .index = subject->vouched && !subject->confirming ? subject->index : 0,
-        .stale = subject->stale,
-        .answer_ms = first && !subject->stale ? MIRROR_FIRST_MS : 0,
+        .kind = entry->kind,
+        .name = entry_name(entry),
+        .index = entry->vouched && !entry->confirming ? entry->index : 0,
+        .stale = entry->stale,
+        .answer_ms = first && !entry->stale ? MIRROR_FIRST_MS : 0,
     };
 
-    subject->asking =
-        mirror->options.fetch(mirror->options.context, subject_place(mirror, subject), &fetch);
-    if (!subject->asking) {
-        subject_failed(mirror, subject, now_ms);
+    entry->asking =
+        mirror->options.fetch(mirror->options.context, entry_place(mirror, entry), &fetch);
+    if (!entry->asking) {
+        entry_failed(mirror, entry, now_ms);
     }
 }
 
 /* When to ask again after an answer; `news`: there was something new in it. */
-static uint64_t subject_next_ms(struct mirror *mirror, struct subject *subject, bool news,
-                                uint64_t now_ms)
+static uint64_t entry_next_ms(struct mirror *mirror, struct mirror_entry *entry, bool news,
+                              uint64_t now_ms)
 {
-    if (subject->kind == DNS_MIRROR_ADDRESS) { /* It is the whole catalog's. */
+    if (entry->kind == DNS_MIRROR_ADDRESS) { /* It is the whole catalog's. */
         return now_ms + MIRROR_ADDRESSES_MS;
     }
-    if (!subject->exists && !bucket_take(&mirror->absents, &rate_absent, now_ms)) {
+    if (!entry->exists && !bucket_take(&mirror->absents, &rate_absent, now_ms)) {
         return now_ms + ABSENT_LATER_MS;
     }
     /* The index of a node moves with every node's, so that a query which comes late is answered at
@@ -168,26 +167,26 @@ static uint64_t subject_next_ms(struct mirror *mirror, struct subject *subject, 
     if (!news) {
         return now_ms + QUIET_MS;
     }
-    return bucket_take(&subject->changes, &rate_changes, now_ms) ? now_ms : now_ms + LATER_MS;
+    return bucket_take(&entry->changes, &rate_changes, now_ms) ? now_ms : now_ms + LATER_MS;
 }
 
 /* Brings the answer into the store. */
-static bool subject_take(struct mirror *mirror, struct subject *subject, uint64_t index,
-                         struct slice records, bool *news)
+static bool entry_take(struct mirror *mirror, struct mirror_entry *entry, uint64_t index,
+                       struct slice records, bool *news)
 {
     struct errmsg err = {""};
-    struct mirror_told told = {.exists = subject->exists};
-    const int rc = mirror_store_put(mirror->options.store, subject->kind, subject_name(subject),
-                                    index, records, &subject->known, &told, &err);
+    struct mirror_told told = {.exists = entry->exists};
+    const int rc = mirror_store_put(mirror->options.store, entry->kind, entry_name(entry), index,
+                                    records, &entry->known, &told, &err);
 
     if (rc != 0) {
         log_write(LOG_WARN, "agent.dns",
                   "cannot take over what a server told: name=%.*s error=\"%s\"",
-                  (int)subject->name_size, subject->name,
+                  (int)entry->name_size, entry->name,
                   err.text[0] != '\0' ? err.text : store_strerror(rc));
     }
-    subject->exists = told.exists;
-    *news = told.news || subject->index == 0;
+    entry->exists = told.exists;
+    *news = told.news || entry->index == 0;
     mirror->version += rc == 0 && *news;
     return rc == 0;
 }
@@ -195,61 +194,61 @@ static bool subject_take(struct mirror *mirror, struct subject *subject, uint64_
 void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uint64_t index,
                      struct slice records)
 {
-    struct subject *subject = &mirror->subjects[place];
-    const bool first = subject->index == 0;
+    struct mirror_entry *entry = &mirror->entries[place];
+    const bool first = entry->index == 0;
     bool news = true;
 
-    assert(place < MIRROR_SUBJECTS_MAX);
-    assert(subject->used && subject->asking);
-    subject->asking = false;
+    assert(place < MIRROR_ENTRIES_MAX);
+    assert(entry->used && entry->asking);
+    entry->asking = false;
     /* Without a leader nobody knows that something is not there: the server may have just begun to
      * read its log. */
-    if (index == 0 || (subject->stale && records.size == 0)) {
-        subject_failed(mirror, subject, now_ms);
+    if (index == 0 || (entry->stale && records.size == 0)) {
+        entry_failed(mirror, entry, now_ms);
         return;
     }
     /* The waiting time of a blocking query ends with the index that it had. */
-    if ((!subject->vouched || index != subject->index) &&
-        !subject_take(mirror, subject, index, records, &news)) {
-        subject_failed(mirror, subject, now_ms);
+    if ((!entry->vouched || index != entry->index) &&
+        !entry_take(mirror, entry, index, records, &news)) {
+        entry_failed(mirror, entry, now_ms);
         return;
     }
-    subject->index = index;
-    subject->failures = 0;
-    subject->vouched = !subject->stale;
-    subject->good_ms = subject->stale ? 0 : now_ms;
-    subject->due_ms = subject_next_ms(mirror, subject, news, now_ms);
+    entry->index = index;
+    entry->failures = 0;
+    entry->vouched = !entry->stale;
+    entry->good_ms = entry->stale ? 0 : now_ms;
+    entry->due_ms = entry_next_ms(mirror, entry, news, now_ms);
     if (first) {
         mirror->options.on_news(mirror->options.context);
     }
-    confirm_done(mirror, subject, true);
+    confirm_done(mirror, entry, true);
 }
 
 /* --- what is kept --- */
 
 /* False: the store cannot forget it now, so it must be kept up to date. */
-static bool subject_drop(struct mirror *mirror, struct subject *subject)
+static bool entry_drop(struct mirror *mirror, struct mirror_entry *entry)
 {
-    if (subject->index != 0 &&
-        mirror_store_drop(mirror->options.store, subject->kind, subject_name(subject)) != 0) {
+    if (entry->index != 0 &&
+        mirror_store_drop(mirror->options.store, entry->kind, entry_name(entry)) != 0) {
         return false;
     }
     mirror->version++;
-    subject_stop(mirror, subject);
-    buffer_deinit(&subject->known);
-    subject->used = false;
-    confirm_done(mirror, subject, true);
+    entry_stop(mirror, entry);
+    buffer_deinit(&entry->known);
+    entry->used = false;
+    confirm_done(mirror, entry, true);
     return true;
 }
 
-static struct subject *subject_find(struct mirror *mirror, enum dns_mirror_kind kind,
-                                    struct slice name)
+static struct mirror_entry *entry_find(struct mirror *mirror, enum dns_mirror_kind kind,
+                                       struct slice name)
 {
     for (size_t i = 0; i < mirror->count; i++) {
-        struct subject *subject = &mirror->subjects[i];
+        struct mirror_entry *entry = &mirror->entries[i];
 
-        if (subject->used && subject->kind == kind && slice_equal(subject_name(subject), name)) {
-            return subject;
+        if (entry->used && entry->kind == kind && slice_equal(entry_name(entry), name)) {
+            return entry;
         }
     }
     return NULL;
@@ -257,57 +256,56 @@ static struct subject *subject_find(struct mirror *mirror, enum dns_mirror_kind 
 
 /* A place for another name; NULL: there is none. Names that anybody may invent take it from their
  * like alone, and never from one whose first answer is still to come. */
-static struct subject *subject_make_room(struct mirror *mirror)
+static struct mirror_entry *entry_make_room(struct mirror *mirror)
 {
-    struct subject *vacant = NULL;
-    struct subject *oldest = NULL, *oldest_absent = NULL;
+    struct mirror_entry *vacant = NULL;
+    struct mirror_entry *oldest = NULL, *oldest_absent = NULL;
     size_t absent = 0;
 
     for (size_t i = 0; i < mirror->count; i++) {
-        struct subject *subject = &mirror->subjects[i];
+        struct mirror_entry *entry = &mirror->entries[i];
 
-        if (!subject->used) {
-            vacant = vacant == NULL ? subject : vacant;
+        if (!entry->used) {
+            vacant = vacant == NULL ? entry : vacant;
             continue;
         }
-        absent += subject_is_absent(subject);
-        if (subject->index == 0) {
+        absent += entry_is_absent(entry);
+        if (entry->index == 0) {
             continue;
         }
-        struct subject **older = subject->exists ? &oldest : &oldest_absent;
+        struct mirror_entry **older = entry->exists ? &oldest : &oldest_absent;
 
-        if (*older == NULL ||
-            subject_asked_ms(mirror, subject) < subject_asked_ms(mirror, *older)) {
-            *older = subject;
+        if (*older == NULL || entry_asked_ms(mirror, entry) < entry_asked_ms(mirror, *older)) {
+            *older = entry;
         }
     }
-    if (vacant == NULL && mirror->count < MIRROR_SUBJECTS_MAX) {
-        vacant = &mirror->subjects[mirror->count];
+    if (vacant == NULL && mirror->count < MIRROR_ENTRIES_MAX) {
+        vacant = &mirror->entries[mirror->count];
     }
     if (absent < MIRROR_ABSENT_MAX && vacant != NULL) {
         return vacant;
     }
     oldest = oldest_absent != NULL || absent >= MIRROR_ABSENT_MAX ? oldest_absent : oldest;
-    return oldest != NULL && subject_drop(mirror, oldest) ? oldest : NULL;
+    return oldest != NULL && entry_drop(mirror, oldest) ? oldest : NULL;
 }
 
-static struct subject *subject_add(struct mirror *mirror, enum dns_mirror_kind kind,
-                                   struct slice name, uint64_t now_ms)
+static struct mirror_entry *entry_add(struct mirror *mirror, enum dns_mirror_kind kind,
+                                      struct slice name, uint64_t now_ms)
 {
-    struct subject *subject = name.size > MIRROR_NAME_BYTES_MAX ? NULL : subject_make_room(mirror);
+    struct mirror_entry *entry = name.size > MIRROR_NAME_BYTES_MAX ? NULL : entry_make_room(mirror);
 
-    if (subject != NULL) {
-        *subject = (struct subject){.used = true,
-                                    .kind = kind,
-                                    .due_ms = now_ms,
-                                    .asked_ms = now_ms,
-                                    .name_size = name.size};
-        memcpy(subject->name, name.data, name.size);
-        if (subject_place(mirror, subject) == mirror->count) {
+    if (entry != NULL) {
+        *entry = (struct mirror_entry){.used = true,
+                                       .kind = kind,
+                                       .due_ms = now_ms,
+                                       .asked_ms = now_ms,
+                                       .name_size = name.size};
+        memcpy(entry->name, name.data, name.size);
+        if (entry_place(mirror, entry) == mirror->count) {
             mirror->count++;
         }
     }
-    return subject;
+    return entry;
 }
 
 void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind kind,
@@ -315,25 +313,25 @@ void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind ki
 {
     /* Addresses are fetched all together. */
     name = kind == DNS_MIRROR_ADDRESS ? MIRROR_ALL : name;
-    struct subject *subject = subject_find(mirror, kind, name);
+    struct mirror_entry *entry = entry_find(mirror, kind, name);
 
-    if (subject != NULL) {
-        subject->asked_ms = now_ms;
+    if (entry != NULL) {
+        entry->asked_ms = now_ms;
         return;
     }
-    subject = subject_add(mirror, kind, name, now_ms);
-    if (subject != NULL && !bucket_take(&mirror->news, &rate_new, now_ms)) {
-        subject->due_ms = now_ms + LATER_MS;
+    entry = entry_add(mirror, kind, name, now_ms);
+    if (entry != NULL && !bucket_take(&mirror->news, &rate_new, now_ms)) {
+        entry->due_ms = now_ms + LATER_MS;
     }
 }
 
 /* While the servers are silent nothing is dropped: nobody could bring it back. */
-static bool subject_is_idle(const struct mirror *mirror, struct subject *subject, uint64_t now_ms)
+static bool entry_is_idle(const struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
 {
-    const uint64_t asked_ms = subject_asked_ms(mirror, subject);
-    const uint64_t idle_ms = subject->index == 0 ? RETRY_MS_MAX : MIRROR_IDLE_MS;
+    const uint64_t asked_ms = entry_asked_ms(mirror, entry);
+    const uint64_t idle_ms = entry->index == 0 ? RETRY_MS_MAX : MIRROR_IDLE_MS;
 
-    return (subject->failures == 0 || subject->index == 0) && now_ms > asked_ms &&
+    return (entry->failures == 0 || entry->index == 0) && now_ms > asked_ms &&
            now_ms - asked_ms > idle_ms;
 }
 
@@ -347,19 +345,18 @@ uint64_t mirror_turn(struct mirror *mirror, uint64_t now_ms)
     uint64_t next_ms = mirror->housekeeping_ms;
 
     for (size_t i = 0; i < mirror->count; i++) {
-        struct subject *subject = &mirror->subjects[i];
-        const bool due = subject->used && !subject->asking && subject->due_ms <= now_ms;
+        struct mirror_entry *entry = &mirror->entries[i];
+        const bool due = entry->used && !entry->asking && entry->due_ms <= now_ms;
 
-        if (!subject->used ||
-            ((housekeeping || (due && subject->index == 0)) &&
-             subject_is_idle(mirror, subject, now_ms) && subject_drop(mirror, subject))) {
+        if (!entry->used || ((housekeeping || (due && entry->index == 0)) &&
+                             entry_is_idle(mirror, entry, now_ms) && entry_drop(mirror, entry))) {
             continue;
         }
         if (due) {
-            subject_ask(mirror, subject, now_ms);
+            entry_ask(mirror, entry, now_ms);
         }
-        if (!subject->asking && subject->due_ms < next_ms) {
-            next_ms = subject->due_ms;
+        if (!entry->asking && entry->due_ms < next_ms) {
+            next_ms = entry->due_ms;
         }
     }
     return next_ms;
@@ -373,14 +370,14 @@ void mirror_confirm(struct mirror *mirror, uint64_t now_ms)
     mirror->confirm_good = true;
     mirror->confirming = 1; /* So that none ends it while others are still to be asked. */
     for (size_t i = 0; i < mirror->count; i++) {
-        struct subject *subject = &mirror->subjects[i];
+        struct mirror_entry *entry = &mirror->entries[i];
 
-        if (subject->used && subject->index != 0 &&
-            subject_asked_ms(mirror, subject) + CONFIRM_MS >= now_ms) {
-            subject_stop(mirror, subject);
-            subject->confirming = true;
+        if (entry->used && entry->index != 0 &&
+            entry_asked_ms(mirror, entry) + CONFIRM_MS >= now_ms) {
+            entry_stop(mirror, entry);
+            entry->confirming = true;
             mirror->confirming++;
-            subject_ask(mirror, subject, now_ms);
+            entry_ask(mirror, entry, now_ms);
         }
     }
     if (--mirror->confirming == 0) {
@@ -391,12 +388,12 @@ void mirror_confirm(struct mirror *mirror, uint64_t now_ms)
 void mirror_refresh(struct mirror *mirror, uint64_t now_ms)
 {
     for (size_t i = 0; i < mirror->count; i++) {
-        struct subject *subject = &mirror->subjects[i];
+        struct mirror_entry *entry = &mirror->entries[i];
 
-        if (subject->used) {
-            subject_stop(mirror, subject);
-            subject->vouched = false;
-            subject_ask(mirror, subject, now_ms);
+        if (entry->used) {
+            entry_stop(mirror, entry);
+            entry->vouched = false;
+            entry_ask(mirror, entry, now_ms);
         }
     }
 }
@@ -411,11 +408,11 @@ uint64_t mirror_fresh_ms(const struct mirror *mirror, uint64_t now_ms)
     uint64_t fresh_ms = now_ms;
 
     for (size_t i = 0; i < mirror->count; i++) {
-        const struct subject *subject = &mirror->subjects[i];
+        const struct mirror_entry *entry = &mirror->entries[i];
 
-        if (subject->used && subject->index != 0 && (!subject->vouched || subject->failures > 0) &&
-            subject->good_ms < fresh_ms) {
-            fresh_ms = subject->good_ms;
+        if (entry->used && entry->index != 0 && (!entry->vouched || entry->failures > 0) &&
+            entry->good_ms < fresh_ms) {
+            fresh_ms = entry->good_ms;
         }
     }
     return fresh_ms;
@@ -428,15 +425,15 @@ struct load {
     uint64_t now_ms;
 };
 
-static void load_subject(void *context, enum dns_mirror_kind kind, struct slice name,
-                         uint64_t index, bool exists)
+static void load_entry(void *context, enum dns_mirror_kind kind, struct slice name, uint64_t index,
+                       bool exists)
 {
     const struct load *load = context;
-    struct subject *subject = subject_add(load->mirror, kind, name, load->now_ms);
+    struct mirror_entry *entry = entry_add(load->mirror, kind, name, load->now_ms);
 
-    if (subject != NULL) {
-        subject->index = index;
-        subject->exists = exists;
+    if (entry != NULL) {
+        entry->index = index;
+        entry->exists = exists;
     }
 }
 
@@ -451,7 +448,7 @@ int mirror_new(const struct mirror_options *options, uint64_t now_ms, struct mir
     }
     mirror->options = *options;
     mirror->housekeeping_ms = now_ms + HOUSEKEEPING_MS;
-    const int rc = mirror_store_each(options->store, load_subject, &load);
+    const int rc = mirror_store_each(options->store, load_entry, &load);
 
     if (rc != 0) {
         free(mirror);
@@ -464,8 +461,8 @@ int mirror_new(const struct mirror_options *options, uint64_t now_ms, struct mir
 void mirror_free(struct mirror *mirror)
 {
     for (size_t i = 0; mirror != NULL && i < mirror->count; i++) {
-        subject_stop(mirror, &mirror->subjects[i]);
-        buffer_deinit(&mirror->subjects[i].known);
+        entry_stop(mirror, &mirror->entries[i]);
+        buffer_deinit(&mirror->entries[i].known);
     }
     free(mirror);
 }

@@ -22,9 +22,9 @@
 #include "kv/util/slice.h"
 
 enum {
-    MIRROR_SUBJECTS_MAX = 512, /* the one that was asked for longest ago makes room */
-    MIRROR_ABSENT_MAX = 64,    /* of them that do not exist, or that nobody told of yet: anybody may
-                                  invent names */
+    MIRROR_ENTRIES_MAX = 512, /* the one that was asked for longest ago makes room */
+    MIRROR_ABSENT_MAX = 64,   /* of them that do not exist, or that nobody told of yet: anybody may
+                                 invent names */
     MIRROR_NAME_BYTES_MAX = 255,
     MIRROR_IDLE_MS = 10 * 60 * 1000, /* what nobody has asked for that long is dropped */
     MIRROR_ADDRESSES_MS = 10 * 1000, /* that names of addresses may be behind */

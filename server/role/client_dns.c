@@ -46,7 +46,7 @@ struct client_dns {
     struct errmsg save_err;
     uint64_t saved; /* the mirror's version that the folder has, or will have */
     bool stopped;
-    struct client_dns_fetch fetches[MIRROR_SUBJECTS_MAX];
+    struct client_dns_fetch fetches[MIRROR_ENTRIES_MAX];
 };
 
 static uint64_t dns_now_ms(void)

@@ -39,7 +39,7 @@ static int txn_deregister(struct txn_run_state *run, struct slice node, struct s
 }
 
 /* The record that an operation is about. */
-struct txn_subject {
+struct txn_target {
     const char *kind;         /* as texts name it: "service " */
     const char *verb_unknown; /* "unknown Service verb " */
     struct slice id;
@@ -51,16 +51,16 @@ struct txn_subject {
 /* What an operation comes to, after its conditions were looked at. */
 enum txn_step { TXN_STEP_GET, TXN_STEP_SET, TXN_STEP_DELETE, TXN_STEP_REFUSED };
 
-static enum txn_step txn_refuse_step(struct txn_run_state *run, const struct txn_subject *subject,
+static enum txn_step txn_refuse_step(struct txn_run_state *run, const struct txn_target *target,
                                      const char *before, const char *behind)
 {
     struct txn_phrase phrases[4];
     size_t count = 0;
 
     phrases[count++] = (struct txn_phrase){before, TXN_NO_NAME};
-    phrases[count++] = (struct txn_phrase){subject->kind, subject->id};
-    if (subject->node != NULL) {
-        phrases[count++] = (struct txn_phrase){" on node ", *subject->node};
+    phrases[count++] = (struct txn_phrase){target->kind, target->id};
+    if (target->node != NULL) {
+        phrases[count++] = (struct txn_phrase){" on node ", *target->node};
     }
     phrases[count++] = (struct txn_phrase){behind, TXN_NO_NAME};
     (void)txn_refuse(run, phrases, count);
@@ -68,26 +68,26 @@ static enum txn_step txn_refuse_step(struct txn_run_state *run, const struct txn
 }
 
 static enum txn_step txn_decide(struct txn_run_state *run, const struct txn_op *op,
-                                const struct txn_subject *subject)
+                                const struct txn_target *target)
 {
-    const bool same_index = subject->found && op->index == subject->modify_index;
+    const bool same_index = target->found && op->index == target->modify_index;
 
     switch (op->verb) {
     case TXN_GET:
-        return subject->found ? TXN_STEP_GET : txn_refuse_step(run, subject, "", " doesn't exist");
+        return target->found ? TXN_STEP_GET : txn_refuse_step(run, target, "", " doesn't exist");
     case TXN_SET:
         return TXN_STEP_SET;
     case TXN_CAS: /* Index 0: only if it is not there. */
-        return (op->index == 0 ? !subject->found : same_index)
+        return (op->index == 0 ? !target->found : same_index)
                    ? TXN_STEP_SET
-                   : txn_refuse_step(run, subject, "failed to set ", ", index is stale");
+                   : txn_refuse_step(run, target, "failed to set ", ", index is stale");
     case TXN_DELETE:
         return TXN_STEP_DELETE;
     case TXN_DELETE_CAS:
         return same_index ? TXN_STEP_DELETE
-                          : txn_refuse_step(run, subject, "failed to delete ", ", index is stale");
+                          : txn_refuse_step(run, target, "failed to delete ", ", index is stale");
     default: /* The verbs of keys do not decode here. */
-        (void)TXN_REFUSE(run, {subject->verb_unknown, op->verb_text});
+        (void)TXN_REFUSE(run, {target->verb_unknown, op->verb_text});
         return TXN_STEP_REFUSED;
     }
 }
@@ -138,7 +138,7 @@ int txn_node_run(struct txn_run_state *run, const struct txn_op *op)
 {
     struct catalog_node node = {0};
     const int rc = txn_node_find(run, op, &node);
-    const struct txn_subject subject = {
+    const struct txn_target target = {
         .kind = "node ",
         .verb_unknown = "unknown Node verb ",
         .id = op->node.name,
@@ -149,7 +149,7 @@ int txn_node_run(struct txn_run_state *run, const struct txn_op *op)
     if (rc != 0 && rc != STORE_ENOTFOUND) {
         return rc;
     }
-    switch (txn_decide(run, op, &subject)) {
+    switch (txn_decide(run, op, &target)) {
     case TXN_STEP_GET:
         return txn_result_put_node(run, &node);
     case TXN_STEP_SET:
@@ -213,7 +213,7 @@ int txn_service_run(struct txn_run_state *run, const struct txn_op *op)
         op->verb != TXN_GET && op->service.id.size == 0 ? op->service.name : op->service.id;
     struct catalog_service service = {0};
     const int rc = catalog_service_get(run->txn, name, id, &service);
-    const struct txn_subject subject = {
+    const struct txn_target target = {
         .kind = "service ",
         .verb_unknown = "unknown Service verb ",
         .id = id,
@@ -225,7 +225,7 @@ int txn_service_run(struct txn_run_state *run, const struct txn_op *op)
     if (rc != 0 && rc != STORE_ENOTFOUND) {
         return rc;
     }
-    switch (txn_decide(run, op, &subject)) {
+    switch (txn_decide(run, op, &target)) {
     case TXN_STEP_GET:
         return txn_result_put_service(run, &service);
     case TXN_STEP_SET:
@@ -302,7 +302,7 @@ int txn_check_run(struct txn_run_state *run, const struct txn_op *op)
         op->verb != TXN_GET && op->check.id.size == 0 ? op->check.name : op->check.id;
     struct catalog_check check = {0};
     const int rc = catalog_check_get(run->txn, name, id, &check);
-    const struct txn_subject subject = {
+    const struct txn_target target = {
         .kind = "check ",
         .verb_unknown = "unknown Check verb ",
         .id = id,
@@ -314,7 +314,7 @@ int txn_check_run(struct txn_run_state *run, const struct txn_op *op)
     if (rc != 0 && rc != STORE_ENOTFOUND) {
         return rc;
     }
-    switch (txn_decide(run, op, &subject)) {
+    switch (txn_decide(run, op, &target)) {
     case TXN_STEP_GET:
         return txn_result_put_check(run, &check);
     case TXN_STEP_SET:

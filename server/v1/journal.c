@@ -190,15 +190,15 @@ static void journal_list(struct http_request *request)
 static int explain_piece(struct http_request *request, struct store_txn *txn,
                          struct http_piece *piece)
 {
-    const char subject = request->path.data[strlen("/v1/operator/explain/")];
+    const char target = request->path.data[strlen("/v1/operator/explain/")];
     struct replica_freshness freshness;
     struct journal_range range;
 
     replica_freshness(v1_of(request)->replica, &freshness);
     (void)range_parse(request, &range); /* journal_read has validated the range. */
-    const struct explain_question question = {.subject = subject == 'k'   ? JOURNAL_KEY
-                                                         : subject == 'n' ? JOURNAL_NODE
-                                                                          : JOURNAL_SERVICE,
+    const struct explain_question question = {.target = target == 'k'   ? JOURNAL_KEY
+                                                        : target == 'n' ? JOURNAL_NODE
+                                                                        : JOURNAL_SERVICE,
                                               .name = request->rest,
                                               .caller = &request->caller,
                                               .key_access = listing_access(request),

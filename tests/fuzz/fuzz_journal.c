@@ -10,10 +10,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    static const enum journal_field subjects[] = {JOURNAL_KEY, JOURNAL_NODE, JOURNAL_SERVICE};
+    static const enum journal_field targets[] = {JOURNAL_KEY, JOURNAL_NODE, JOURNAL_SERVICE};
     static struct store *store; /* It stays empty because every transaction is aborted. */
     struct reader it = reader_from(slice_from((const char *)data, size));
-    const struct explain_question question = {.subject = subjects[reader_u8(&it) % 3],
+    const struct explain_question question = {.target = targets[reader_u8(&it) % 3],
                                               .name = SLICE_EMPTY,
                                               .key_access = ACCESS_READ,
                                               .caller = &(struct caller){.unrestricted = true}};

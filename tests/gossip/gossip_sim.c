@@ -281,9 +281,9 @@ static bool note_since(uint64_t *since_us, bool is, uint64_t now_us)
 }
 
 /* Updates the failure times and false alarm counts after a server's view of `subject` changed. */
-static void sim_judge(struct sim *sim, struct node *subject)
+static void sim_judge(struct sim *sim, struct node *target)
 {
-    const bool is_well = node_is_well(subject);
+    const bool is_well = node_is_well(target);
     bool failed = false;
     size_t votes = 0;
 
@@ -291,16 +291,16 @@ static void sim_judge(struct sim *sim, struct node *subject)
         const struct gossip_member *seen =
             sim->nodes[i].core == NULL
                 ? NULL
-                : gossip_find(sim->nodes[i].core, slice_from_text(subject->name));
+                : gossip_find(sim->nodes[i].core, slice_from_text(target->name));
 
         if (seen != NULL && seen->status == GOSSIP_FAILED) {
             failed |= i == 0;
             votes += seen->silent;
         }
     }
-    sim->alarms += note_since(&subject->failed_us, failed, sim->now_us) && is_well;
+    sim->alarms += note_since(&target->failed_us, failed, sim->now_us) && is_well;
     sim->wrong_verdicts +=
-        note_since(&subject->verdict_us, votes > SERVERS / 2, sim->now_us) && is_well;
+        note_since(&target->verdict_us, votes > SERVERS / 2, sim->now_us) && is_well;
 }
 
 static void on_tell(void *context, const struct gossip_event *event)
@@ -557,21 +557,21 @@ static const char *const status_names[] = {
     [GOSSIP_FAILED] = "failed",
 };
 
-static bool is_right(const struct node *subject, const struct gossip_member *seen)
+static bool is_right(const struct node *target, const struct gossip_member *seen)
 {
-    if (subject->core != NULL && !subject->left) {
+    if (target->core != NULL && !target->left) {
         return seen != NULL && seen->status == GOSSIP_ALIVE &&
-               number_of(&seen->address) == subject->address;
+               number_of(&seen->address) == target->address;
     }
     /* A member that left during a partition is indistinguishable from one that failed. */
     return seen == NULL || seen->status == GOSSIP_FAILED ||
-           (subject->left && seen->status == GOSSIP_LEFT);
+           (target->left && seen->status == GOSSIP_LEFT);
 }
 
 /* Returns how many members have a wrong view of `subject`. If `say` is set, traces each of them. */
-static size_t node_count_wrong(const struct node *subject, bool say)
+static size_t node_count_wrong(const struct node *target, bool say)
 {
-    const struct sim *sim = subject->sim;
+    const struct sim *sim = target->sim;
     size_t wrong = 0;
 
     for (uint32_t i = 0; i < sim->node_count; i++) {
@@ -581,11 +581,11 @@ static size_t node_count_wrong(const struct node *subject, bool say)
             continue;
         }
         const struct gossip_member *seen =
-            gossip_find(observer->core, slice_from_text(subject->name));
-        if (!is_right(subject, seen)) {
+            gossip_find(observer->core, slice_from_text(target->name));
+        if (!is_right(target, seen)) {
             wrong++;
             if (say) {
-                sim_say(sim, "%s considers %s %s", observer->name, subject->name,
+                sim_say(sim, "%s considers %s %s", observer->name, target->name,
                         seen != NULL ? status_names[seen->status] : "unknown");
             }
         }
@@ -595,19 +595,19 @@ static size_t node_count_wrong(const struct node *subject, bool say)
 
 /* Runs until all members have a correct view of `subject`, or of every member if it is NULL.
  * Returns the seconds taken, or at least SETTLE_S on a timeout. */
-static double sim_settle(struct sim *sim, const struct node *subject)
+static double sim_settle(struct sim *sim, const struct node *target)
 {
     const uint64_t begin_us = sim->now_us;
     uint32_t right = 0;
 
     while (right < sim->node_count && sim->now_us - begin_us < SETTLE_S * SECOND_US) {
-        const struct node *node = subject != NULL ? subject : &sim->nodes[right];
+        const struct node *node = target != NULL ? target : &sim->nodes[right];
 
         if (node_count_wrong(node, false) > 0) {
-            sim_run(sim, subject != NULL || sim->node_count < 100 ? SECOND_US / 10 : SECOND_US);
+            sim_run(sim, target != NULL || sim->node_count < 100 ? SECOND_US / 10 : SECOND_US);
             right = 0;
         } else {
-            right = subject != NULL ? sim->node_count : right + 1;
+            right = target != NULL ? sim->node_count : right + 1;
         }
     }
     return (double)(sim->now_us - begin_us) / SECOND_US;
@@ -684,16 +684,15 @@ static bool story_elapse(struct sim *sim, uint64_t seconds, uint8_t *held_s)
         sim_run(sim, SECOND_US);
         for (uint32_t i = 0; i < sim->node_count * sim->node_count; i++) {
             const struct node *observer = &sim->nodes[i / sim->node_count];
-            const struct node *subject = &sim->nodes[i % sim->node_count];
-            const bool reaches = node_is_steady(observer) && node_is_steady(subject) &&
-                                 observer->part == subject->part &&
-                                 part_has_seed(sim, subject->part);
+            const struct node *target = &sim->nodes[i % sim->node_count];
+            const bool reaches = node_is_steady(observer) && node_is_steady(target) &&
+                                 observer->part == target->part && part_has_seed(sim, target->part);
             const struct gossip_member *seen =
-                reaches ? gossip_find(observer->core, slice_from_text(subject->name)) : NULL;
+                reaches ? gossip_find(observer->core, slice_from_text(target->name)) : NULL;
 
             held_s[i] = seen != NULL && seen->status == GOSSIP_FAILED ? held_s[i] + 1 : 0;
             if (held_s[i] > HELD_S) {
-                sim_say(sim, "%s has considered %s failed for %d s", observer->name, subject->name,
+                sim_say(sim, "%s has considered %s failed for %d s", observer->name, target->name,
                         HELD_S);
                 return false;
             }

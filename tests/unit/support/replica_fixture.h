@@ -51,7 +51,7 @@ struct cluster {
     int open;                /* calls that have not been answered */
     int writes_failed;       /* and how the last one did: */
     char write_failure[128]; /* empty if its own result says so */
-    int subject;             /* the server that a condition is about */
+    int target;              /* the server that a condition is about */
 
     char dir[64];
     char dirs[CLUSTER_SERVERS_MAX][96];
@@ -505,20 +505,20 @@ static inline bool has_vote(struct cluster *cluster, int which)
 }
 
 /* By the leader's configuration and its own. */
-static inline bool subject_votes(struct cluster *cluster)
+static inline bool target_votes(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
     const struct raft_server *place =
-        leader < 0 ? NULL : place_of(cluster, leader, cluster->subject);
+        leader < 0 ? NULL : place_of(cluster, leader, cluster->target);
 
-    return place != NULL && place->voter && has_vote(cluster, cluster->subject);
+    return place != NULL && place->voter && has_vote(cluster, cluster->target);
 }
 
-static inline bool subject_is_out(struct cluster *cluster)
+static inline bool target_is_out(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
 
-    return leader >= 0 && place_of(cluster, leader, cluster->subject) == NULL;
+    return leader >= 0 && place_of(cluster, leader, cluster->target) == NULL;
 }
 
 static inline raft_id raft_id_of(const struct cluster *cluster, int which)

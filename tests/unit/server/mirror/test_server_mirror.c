@@ -29,10 +29,10 @@ static struct world {
     bool offline; /* nothing can be asked */
     struct {
         bool used;
-        char subject[300];
-    } fetches[MIRROR_SUBJECTS_MAX];
+        char entry[300];
+    } fetches[MIRROR_ENTRIES_MAX];
     struct {
-        char subject[300];
+        char entry[300];
         uint32_t second;
     } asked[8];
 } world;
@@ -52,7 +52,7 @@ static void say(const char *format, ...)
 
 /* --- the mirror's owner --- */
 
-static void subject_text(char out[300], enum dns_mirror_kind kind, struct slice name)
+static void entry_text(char out[300], enum dns_mirror_kind kind, struct slice name)
 {
     (void)snprintf(out, 300, "%s %.*s", kinds[kind], (int)name.size, name.data);
 }
@@ -67,9 +67,9 @@ static bool on_fetch(void *context, unsigned place, const struct mirror_fetch *f
     }
     assert_false(world.fetches[place].used);
     world.fetches[place].used = true;
-    subject_text(world.fetches[place].subject, fetch->kind, fetch->name);
+    entry_text(world.fetches[place].entry, fetch->kind, fetch->name);
     (void)snprintf(index, sizeof(index), " index=%llu", (unsigned long long)fetch->index);
-    say("ask %s%s%s%s", world.fetches[place].subject, fetch->index != 0 ? index : "",
+    say("ask %s%s%s%s", world.fetches[place].entry, fetch->index != 0 ? index : "",
         fetch->stale ? " of any server" : "", fetch->answer_ms != 0 ? " for a second" : "");
     return true;
 }
@@ -79,17 +79,17 @@ static void on_cancel(void *context, unsigned place)
     (void)context;
     assert_true(world.fetches[place].used);
     world.fetches[place].used = false;
-    say("cancel %s", world.fetches[place].subject);
+    say("cancel %s", world.fetches[place].entry);
 }
 
 static uint32_t on_asked_s(void *context, enum dns_mirror_kind kind, struct slice name)
 {
-    char subject[300];
+    char entry[300];
 
     (void)context;
-    subject_text(subject, kind, name);
+    entry_text(entry, kind, name);
     for (size_t i = 0; i < sizeof(world.asked) / sizeof(world.asked[0]); i++) {
-        if (strcmp(world.asked[i].subject, subject) == 0) {
+        if (strcmp(world.asked[i].entry, entry) == 0) {
             return world.asked[i].second;
         }
     }
@@ -184,7 +184,7 @@ static void add_record(struct buffer *answer, const char *text)
     buffer_deinit(&checks);
 }
 
-static void answer(const char *subject, uint64_t index, char **records, size_t count)
+static void answer(const char *entry, uint64_t index, char **records, size_t count)
 {
     struct buffer body = {0};
 
@@ -195,15 +195,15 @@ static void answer(const char *subject, uint64_t index, char **records, size_t c
             add_record(&body, records[i]);
         }
     }
-    for (unsigned place = 0; place < MIRROR_SUBJECTS_MAX; place++) {
-        if (world.fetches[place].used && strcmp(world.fetches[place].subject, subject) == 0) {
+    for (unsigned place = 0; place < MIRROR_ENTRIES_MAX; place++) {
+        if (world.fetches[place].used && strcmp(world.fetches[place].entry, entry) == 0) {
             world.fetches[place].used = false;
             mirror_answered(world.mirror, world.now_ms, place, index, buffer_slice(&body));
             buffer_deinit(&body);
             return;
         }
     }
-    fail_msg("nobody asks for %s", subject);
+    fail_msg("nobody asks for %s", entry);
 }
 
 /* --- what DNS sees --- */
@@ -271,16 +271,15 @@ static void count_nodes(void)
 
 /* --- stories --- */
 
-static void note_asked(const char *subject)
+static void note_asked(const char *entry)
 {
     size_t place = 0;
 
-    while (world.asked[place].subject[0] != '\0' &&
-           strcmp(world.asked[place].subject, subject) != 0) {
+    while (world.asked[place].entry[0] != '\0' && strcmp(world.asked[place].entry, entry) != 0) {
         place++;
         assert_true(place < sizeof(world.asked) / sizeof(world.asked[0]));
     }
-    strcpy(world.asked[place].subject, subject);
+    strcpy(world.asked[place].entry, entry);
     world.asked[place].second = (uint32_t)(world.now_ms / 1000);
 }
 
@@ -299,23 +298,23 @@ static void elapse(uint64_t ms)
 
 static void run_command(char **words, size_t count)
 {
-    char subject[300] = "";
+    char entry[300] = "";
     enum dns_mirror_kind kind = DNS_MIRROR_KINDS;
 
     for (int i = 0; i < KINDS && count >= 3; i++) {
         kind = strcmp(words[1], kinds[i]) == 0 ? (enum dns_mirror_kind)i : kind;
     }
     if (count >= 3) {
-        (void)snprintf(subject, sizeof(subject), "%s %s", words[1], words[2]);
+        (void)snprintf(entry, sizeof(entry), "%s %s", words[1], words[2]);
     }
     if (strcmp(words[0], "want") == 0) {
         mirror_want(world.mirror, world.now_ms, kind, slice_from_text(words[2]));
     } else if (strcmp(words[0], "dns") == 0) { /* a question that needs no wait */
-        note_asked(subject);
+        note_asked(entry);
     } else if (strcmp(words[0], "answer") == 0) {
-        answer(subject, strtoull(words[3], NULL, 10), words + 4, count - 4);
+        answer(entry, strtoull(words[3], NULL, 10), words + 4, count - 4);
     } else if (strcmp(words[0], "fail") == 0) {
-        answer(subject, 0, NULL, 0);
+        answer(entry, 0, NULL, 0);
     } else if (strcmp(words[0], "elapse") == 0) {
         elapse(1000 * strtoull(words[1], NULL, 10));
     } else if (strcmp(words[0], "show") == 0) {
@@ -702,7 +701,7 @@ static void a_node_stands_for_its_id(void **state)
 /* Random names are asked for, but they take no place from one that exists, and each other's. */
 static void invented_names_have_little_room(void **state)
 {
-    char name[32], subject[64];
+    char name[32], entry[64];
     unsigned known = 0;
 
     (void)state;
@@ -713,13 +712,13 @@ static void invented_names_have_little_room(void **state)
          "> ask service web index=10\n");
     for (unsigned i = 0; i < 1000; i++) {
         (void)snprintf(name, sizeof(name), "random%u", i);
-        (void)snprintf(subject, sizeof(subject), "service random%u", i);
+        (void)snprintf(entry, sizeof(entry), "service random%u", i);
         mirror_want(world.mirror, world.now_ms, DNS_MIRROR_SERVICE, slice_from_text(name));
         elapse(200);
-        answer(subject, 10, NULL, 0);
+        answer(entry, 10, NULL, 0);
         elapse(1);
     }
-    for (unsigned i = 0; i < MIRROR_SUBJECTS_MAX; i++) {
+    for (unsigned i = 0; i < MIRROR_ENTRIES_MAX; i++) {
         known += world.fetches[i].used;
     }
     assert_in_range(known, 2, 1 + MIRROR_ABSENT_MAX);
@@ -736,7 +735,7 @@ static void invented_names_have_little_room(void **state)
         (void)mirror_turn(world.mirror, world.now_ms);
     }
     known = 0;
-    for (unsigned i = 0; i < MIRROR_SUBJECTS_MAX; i++) {
+    for (unsigned i = 0; i < MIRROR_ENTRIES_MAX; i++) {
         known += world.fetches[i].used;
     }
     assert_in_range(known, 2, 1 + MIRROR_ABSENT_MAX);
@@ -748,14 +747,14 @@ enum {
     RANDOM_STORIES = 40,
     RANDOM_STORY_OLD = 137 /* failed once */,
     RANDOM_STEPS = 300,
-    RANDOM_SUBJECTS = 6
+    RANDOM_ENTRIES = 6
 };
 
-static const char *const random_names[RANDOM_SUBJECTS] = {"s0", "s1", "s2", "n0", "n1", "n2"};
+static const char *const random_names[RANDOM_ENTRIES] = {"s0", "s1", "s2", "n0", "n1", "n2"};
 
-static enum dns_mirror_kind random_kind(unsigned subject)
+static enum dns_mirror_kind random_kind(unsigned entry)
 {
-    return subject < 3 ? DNS_MIRROR_SERVICE : DNS_MIRROR_NODE;
+    return entry < 3 ? DNS_MIRROR_SERVICE : DNS_MIRROR_NODE;
 }
 
 static unsigned random_below(uint64_t *seed, unsigned bound)
@@ -838,9 +837,9 @@ static void put_registration(struct buffer *out, struct store_txn *txn,
 }
 
 /* What a server answers now. Returns the index. */
-static uint64_t read_answer(struct store *store, unsigned subject, struct buffer *out)
+static uint64_t read_answer(struct store *store, unsigned entry, struct buffer *out)
 {
-    const struct slice name = slice_from_text(random_names[subject]);
+    const struct slice name = slice_from_text(random_names[entry]);
     struct store_txn txn;
     struct catalog_scan scan;
     struct catalog_service service;
@@ -849,7 +848,7 @@ static uint64_t read_answer(struct store *store, unsigned subject, struct buffer
 
     buffer_clear(out);
     assert_int_equal(store_read_begin(store, &txn), 0);
-    if (random_kind(subject) == DNS_MIRROR_SERVICE) {
+    if (random_kind(entry) == DNS_MIRROR_SERVICE) {
         assert_int_equal(catalog_index_service(&txn, name, &index), 0);
         assert_int_equal(catalog_instances_begin(&scan, &txn, name), 0);
         while (catalog_instances_next(&scan, &service, &node) == 0) {
@@ -881,7 +880,7 @@ static void print_catalog(struct store *store, bool mirror, struct buffer *out)
 
     buffer_clear(out);
     assert_int_equal(store_read_begin(store, &txn), 0);
-    for (unsigned i = 0; i < RANDOM_SUBJECTS; i++) {
+    for (unsigned i = 0; i < RANDOM_ENTRIES; i++) {
         const struct slice name = slice_from_text(random_names[i]);
 
         buffer_printf(out, "\n%s:", random_names[i]);
@@ -911,9 +910,9 @@ static void in_the_end_the_mirror_is_as_the_catalog(void **state)
 {
     (void)state;
     for (uint64_t story = 0; story <= RANDOM_STORIES; story++) {
-        struct buffer bodies[RANDOM_SUBJECTS] = {{0}}, expected = {0}, found = {0};
-        uint64_t indexes[RANDOM_SUBJECTS] = {0}; /* of the bodies that are on their way */
-        uint64_t seen[RANDOM_SUBJECTS] = {0};
+        struct buffer bodies[RANDOM_ENTRIES] = {{0}}, expected = {0}, found = {0};
+        uint64_t indexes[RANDOM_ENTRIES] = {0}; /* of the bodies that are on their way */
+        uint64_t seen[RANDOM_ENTRIES] = {0};
         uint64_t seed = story == 0 ? RANDOM_STORY_OLD : story;
         struct store *store;
         bool wiped, moved = true;
@@ -922,7 +921,7 @@ static void in_the_end_the_mirror_is_as_the_catalog(void **state)
         (void)setup(NULL);
         assert_int_equal(
             store_open(&(struct store_options){.bytes_max = 64 << 20}, &store, &wiped, NULL), 0);
-        for (unsigned i = 0; i < RANDOM_SUBJECTS; i++) {
+        for (unsigned i = 0; i < RANDOM_ENTRIES; i++) {
             mirror_want(world.mirror, world.now_ms, random_kind(i),
                         slice_from_text(random_names[i]));
         }
@@ -931,10 +930,10 @@ static void in_the_end_the_mirror_is_as_the_catalog(void **state)
             if (step <= RANDOM_STEPS && random_below(&seed, 2) == 0) {
                 change_catalog(store, 10 + step, &seed);
             }
-            const unsigned first = random_below(&seed, RANDOM_SUBJECTS);
+            const unsigned first = random_below(&seed, RANDOM_ENTRIES);
 
-            for (unsigned k = 0; k < (step <= RANDOM_STEPS ? 1 : RANDOM_SUBJECTS); k++) {
-                const unsigned i = (first + k) % RANDOM_SUBJECTS;
+            for (unsigned k = 0; k < (step <= RANDOM_STEPS ? 1 : RANDOM_ENTRIES); k++) {
+                const unsigned i = (first + k) % RANDOM_ENTRIES;
 
                 if (indexes[i] == 0) {
                     const uint64_t index = read_answer(store, i, &bodies[i]);
@@ -944,16 +943,16 @@ static void in_the_end_the_mirror_is_as_the_catalog(void **state)
                     continue;
                 }
                 elapse(1000); /* for the next question, however often it changes */
-                for (unsigned place = 0; place < RANDOM_SUBJECTS; place++) {
-                    char subject[300];
+                for (unsigned place = 0; place < RANDOM_ENTRIES; place++) {
+                    char entry[300];
 
-                    subject_text(subject, random_kind(i), slice_from_text(random_names[i]));
+                    entry_text(entry, random_kind(i), slice_from_text(random_names[i]));
                     if (world.fetches[place].used &&
-                        strcmp(world.fetches[place].subject, subject) == 0) {
+                        strcmp(world.fetches[place].entry, entry) == 0) {
                         world.fetches[place].used = false;
                         mirror_answered(world.mirror, world.now_ms, place, indexes[i],
                                         buffer_slice(&bodies[i]));
-                        note_asked(subject);
+                        note_asked(entry);
                         seen[i] = indexes[i];
                         indexes[i] = 0;
                     }
@@ -966,7 +965,7 @@ static void in_the_end_the_mirror_is_as_the_catalog(void **state)
         if (strcmp(expected.data, found.data) != 0) {
             fail_msg("story %u: catalog %s\nmirror %s", (unsigned)story, expected.data, found.data);
         }
-        for (unsigned i = 0; i < RANDOM_SUBJECTS; i++) {
+        for (unsigned i = 0; i < RANDOM_ENTRIES; i++) {
             buffer_deinit(&bodies[i]);
         }
         buffer_deinit(&expected);

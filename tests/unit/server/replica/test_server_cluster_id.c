@@ -132,12 +132,11 @@ static void the_id_outlives_all_processes_and_the_state(void **state)
     cluster_free(cluster);
 }
 
-static bool nobody_reaches_the_subject(struct cluster *cluster)
+static bool nobody_reaches_the_target(struct cluster *cluster)
 {
     for (int i = 0; i < CLUSTER_SERVERS_MAX; i++) {
         if (cluster->servers[i].replica != NULL &&
-            peers_is_up(cluster->servers[i].replica->peers,
-                        raft_id_of(cluster, cluster->subject))) {
+            peers_is_up(cluster->servers[i].replica->peers, raft_id_of(cluster, cluster->target))) {
             return false;
         }
     }
@@ -156,8 +155,8 @@ static void a_cluster_gets_its_id_when_all_its_servers_are_there(void **state)
     }
     away = (cluster_leader(cluster) + 1) % 3;
     cluster_stop(cluster, away);
-    cluster->subject = away;
-    cluster_wait(cluster, nobody_reaches_the_subject);
+    cluster->target = away;
+    cluster_wait(cluster, nobody_reaches_the_target);
     (void)cluster_leader(cluster);
     for (int i = 0; i < 3; i++) {
         if (i != away) {
@@ -174,14 +173,14 @@ static void a_cluster_gets_its_id_when_all_its_servers_are_there(void **state)
     cluster_free(cluster);
 }
 
-static bool subject_has_an_id(struct cluster *cluster)
+static bool target_has_an_id(struct cluster *cluster)
 {
-    return !uuid_is_zero(cluster_id_of(cluster, cluster->subject));
+    return !uuid_is_zero(cluster_id_of(cluster, cluster->target));
 }
 
-static bool subject_knows_somebody(struct cluster *cluster)
+static bool target_knows_somebody(struct cluster *cluster)
 {
-    return membership_count(cluster->servers[cluster->subject].membership) > 1;
+    return membership_count(cluster->servers[cluster->target].membership) > 1;
 }
 
 /* Symptom: the servers of a cluster that has no leader any more cannot be told by that, and one
@@ -189,55 +188,53 @@ static bool subject_knows_somebody(struct cluster *cluster)
 static void a_server_without_a_leader_does_not_get_into_another_cluster(void **state)
 {
     struct cluster *cluster = cluster_new(3);
-    const int subject = 3;
+    const int target = 3;
 
     (void)state;
     cluster_wait(cluster, all_have_one_id);
     cluster->plan.expect = 1;
-    cluster->subject = subject;
-    cluster_prepare(cluster, subject);
-    cluster->servers[subject].join_count = 0; /* A cluster of its own. */
-    cluster_start(cluster, subject);
-    cluster_wait(cluster, subject_has_an_id);
-    cluster_stop(cluster, subject);
-    cluster->servers[subject].options.bootstrap_expect = 0;
-    cluster->servers[subject].join_count = 3;
-    wipe_state(cluster, subject);
-    cluster_start(cluster, subject);
+    cluster->target = target;
+    cluster_prepare(cluster, target);
+    cluster->servers[target].join_count = 0; /* A cluster of its own. */
+    cluster_start(cluster, target);
+    cluster_wait(cluster, target_has_an_id);
+    cluster_stop(cluster, target);
+    cluster->servers[target].options.bootstrap_expect = 0;
+    cluster->servers[target].join_count = 3;
+    wipe_state(cluster, target);
+    cluster_start(cluster, target);
     cluster_run(cluster, 2000); /* It is not to happen. */
-    assert_false(subject_knows_somebody(cluster));
-    for (int i = 0; i < subject; i++) {
+    assert_false(target_knows_somebody(cluster));
+    for (int i = 0; i < target; i++) {
         assert_int_equal(membership_count(cluster->servers[i].membership), 3);
     }
 
-    cluster_stop(cluster, subject);
-    cluster_wipe(cluster, subject);
-    cluster_start(cluster, subject);
-    cluster_wait(cluster, subject_votes);
+    cluster_stop(cluster, target);
+    cluster_wipe(cluster, target);
+    cluster_start(cluster, target);
+    cluster_wait(cluster, target_votes);
     cluster_wait(cluster, all_have_one_id);
     cluster_wait(cluster, all_stores_equal);
     cluster_free(cluster);
 }
 
-static bool subject_has_no_link(struct cluster *cluster)
+static bool target_has_no_link(struct cluster *cluster)
 {
-    for (int i = 0; i < cluster->subject; i++) {
-        if (peers_is_up(cluster->servers[i].replica->peers,
-                        raft_id_of(cluster, cluster->subject)) ||
-            peers_is_up(cluster->servers[cluster->subject].replica->peers,
-                        raft_id_of(cluster, i))) {
+    for (int i = 0; i < cluster->target; i++) {
+        if (peers_is_up(cluster->servers[i].replica->peers, raft_id_of(cluster, cluster->target)) ||
+            peers_is_up(cluster->servers[cluster->target].replica->peers, raft_id_of(cluster, i))) {
             return false;
         }
     }
     return true;
 }
 
-static bool subject_has_all_links(struct cluster *cluster)
+static bool target_has_all_links(struct cluster *cluster)
 {
-    for (int i = 0; i < cluster->subject; i++) {
+    for (int i = 0; i < cluster->target; i++) {
         if (!peers_is_up(cluster->servers[i].replica->peers,
-                         raft_id_of(cluster, cluster->subject)) ||
-            !peers_is_up(cluster->servers[cluster->subject].replica->peers,
+                         raft_id_of(cluster, cluster->target)) ||
+            !peers_is_up(cluster->servers[cluster->target].replica->peers,
                          raft_id_of(cluster, i))) {
             return false;
         }
@@ -253,15 +250,15 @@ static void servers_that_learn_their_id_part(void **state)
     (void)state;
     cluster_wait(cluster, all_have_one_id);
     cluster->plan.expect = 1;
-    cluster->subject = cluster_grow(cluster);
-    cluster->servers[cluster->subject].replica->cluster_term = UINT64_MAX;
-    cluster_wait(cluster, subject_has_all_links);
-    assert_false(subject_has_an_id(cluster));
-    cluster->servers[cluster->subject].replica->cluster_term = 0;
-    cluster_wait(cluster, subject_has_an_id);
-    cluster_wait(cluster, subject_has_no_link);
+    cluster->target = cluster_grow(cluster);
+    cluster->servers[cluster->target].replica->cluster_term = UINT64_MAX;
+    cluster_wait(cluster, target_has_all_links);
+    assert_false(target_has_an_id(cluster));
+    cluster->servers[cluster->target].replica->cluster_term = 0;
+    cluster_wait(cluster, target_has_an_id);
+    cluster_wait(cluster, target_has_no_link);
     cluster_run(cluster, 1000); /* It stays so. */
-    assert_true(subject_has_no_link(cluster));
+    assert_true(target_has_no_link(cluster));
     cluster_free(cluster);
 }
 

@@ -102,14 +102,14 @@ static void a_choice_is_given_up_long_before_the_next_one(void **state)
 }
 
 /* Each has heard from the subject itself. */
-static bool all_have_heard_the_subject(struct cluster *cluster)
+static bool all_have_heard_the_target(struct cluster *cluster)
 {
     for (int i = 0; i < CLUSTER_SERVERS_MAX; i++) {
         const struct cluster_server *server = &cluster->servers[i];
         const struct member *member =
             server->replica == NULL
                 ? NULL
-                : membership_find(server->membership, &cluster->servers[cluster->subject].self.id);
+                : membership_find(server->membership, &cluster->servers[cluster->target].self.id);
 
         if (server->replica != NULL && (member == NULL || member->status != MEMBER_ALIVE)) {
             return false;
@@ -134,8 +134,8 @@ static void a_second_server_with_a_node_id_is_ignored(void **state)
         twin++; /* The one too many. */
     }
     first = (twin + 1) % 4;
-    cluster->subject = first;
-    cluster_wait(cluster, all_have_heard_the_subject);
+    cluster->target = first;
+    cluster_wait(cluster, all_have_heard_the_target);
     id = cluster->servers[first].self.id;
     cluster_stop(cluster, twin);
     cluster->servers[twin].self.id = id;
@@ -159,11 +159,11 @@ static void a_second_server_with_a_node_id_is_ignored(void **state)
     cluster_free(cluster);
 }
 
-static bool subject_is_known_to_all(struct cluster *cluster)
+static bool target_is_known_to_all(struct cluster *cluster)
 {
     for (int i = 0; i < 4; i++) {
         if (membership_find(cluster->servers[i].membership,
-                            &cluster->servers[cluster->subject].self.id) == NULL) {
+                            &cluster->servers[cluster->target].self.id) == NULL) {
             return false;
         }
     }
@@ -184,25 +184,25 @@ static void a_second_server_with_a_node_name_is_refused(void **state)
     while (has_vote(cluster, twin)) {
         twin++; /* The one too many. */
     }
-    cluster->subject = (twin + 1) % 4;
-    cluster_wait(cluster, all_have_heard_the_subject);
+    cluster->target = (twin + 1) % 4;
+    cluster_wait(cluster, all_have_heard_the_target);
     cluster_stop(cluster, twin);
     memcpy(own_name, cluster->servers[twin].self.name, sizeof(own_name));
-    memcpy(cluster->servers[twin].self.name, cluster->servers[cluster->subject].self.name,
+    memcpy(cluster->servers[twin].self.name, cluster->servers[cluster->target].self.name,
            sizeof(own_name));
     random_bytes(cluster->servers[twin].self.id.bytes, UUID_BYTES);
     cluster_start(cluster, twin);
     for (int pass = 0; pass < 300; pass++) {
         cluster_run(cluster, 10);
-        assert_null(membership_find(cluster->servers[cluster->subject].membership,
+        assert_null(membership_find(cluster->servers[cluster->target].membership,
                                     &cluster->servers[twin].self.id));
     }
     /* With a name of its own it comes in. */
     cluster_stop(cluster, twin);
     memcpy(cluster->servers[twin].self.name, own_name, sizeof(own_name));
     cluster_start(cluster, twin);
-    cluster->subject = twin;
-    cluster_wait(cluster, subject_is_known_to_all);
+    cluster->target = twin;
+    cluster_wait(cluster, target_is_known_to_all);
     cluster_free(cluster);
 }
 
@@ -247,10 +247,10 @@ static void a_server_that_joins_gets_a_vote_once_it_is_stable(void **state)
 
     (void)state;
     cluster_fill(cluster);
-    cluster->subject = cluster_grow(cluster);
-    cluster_wait(cluster, subject_votes);
+    cluster->target = cluster_grow(cluster);
+    cluster_wait(cluster, target_votes);
     assert_int_equal(voters_of(cluster, leader_of(cluster), ids), 4);
-    asked = operate(cluster, cluster->subject, REPLICA_HEALTH, "");
+    asked = operate(cluster, cluster->target, REPLICA_HEALTH, "");
     assert_string_equal(asked.failure, "");
     assert_int_equal(asked.health.count, 4);
     cluster_wait(cluster, all_stores_equal);
@@ -273,14 +273,14 @@ static void a_server_that_joins_gets_a_vote_once_it_is_stable(void **state)
 /* The subject leads a cluster of its own, and each leader has heard of the other's. */
 static bool two_clusters_have_met(struct cluster *cluster)
 {
-    const struct replica *subject = cluster->servers[cluster->subject].replica;
-    bool met = replica_is_leader(subject);
+    const struct replica *target = cluster->servers[cluster->target].replica;
+    bool met = replica_is_leader(target);
 
-    for (int i = 0; i < cluster->subject; i++) {
+    for (int i = 0; i < cluster->target; i++) {
         const struct replica_peer_status *peer_status = replica_peer_status_of(
-            cluster->servers[i].replica, raft_id_of(cluster, cluster->subject));
+            cluster->servers[i].replica, raft_id_of(cluster, cluster->target));
         const struct replica_peer_status *other =
-            replica_peer_status_of(subject, raft_id_of(cluster, i));
+            replica_peer_status_of(target, raft_id_of(cluster, i));
 
         met =
             met && peer_status != NULL && peer_status->said.led && other != NULL && other->said.led;
@@ -289,19 +289,19 @@ static bool two_clusters_have_met(struct cluster *cluster)
 }
 
 /* Its cluster began with a version that knew of none; the others would not speak with it else. */
-static void subject_gets_no_id(struct cluster *cluster)
+static void target_gets_no_id(struct cluster *cluster)
 {
-    cluster->servers[cluster->subject].replica->cluster_term = UINT64_MAX;
+    cluster->servers[cluster->target].replica->cluster_term = UINT64_MAX;
 }
 
 static void check_strangers(struct cluster *cluster)
 {
     raft_id ids[RAFT_SERVERS_MAX];
 
-    assert_int_equal(voters_of(cluster, cluster->subject, ids), 1);
-    for (int i = 0; i < cluster->subject; i++) {
-        assert_null(place_of(cluster, i, cluster->subject));
-        assert_null(place_of(cluster, cluster->subject, i));
+    assert_int_equal(voters_of(cluster, cluster->target, ids), 1);
+    for (int i = 0; i < cluster->target; i++) {
+        assert_null(place_of(cluster, i, cluster->target));
+        assert_null(place_of(cluster, cluster->target, i));
     }
 }
 
@@ -317,26 +317,26 @@ static void a_server_of_another_cluster_is_not_added(void **state)
     cluster_put(cluster, 0, "k", "v");
     cluster_written(cluster);
     cluster->plan.expect = 1;
-    cluster->subject = cluster_grow(cluster);
-    subject_gets_no_id(cluster);
+    cluster->target = cluster_grow(cluster);
+    target_gets_no_id(cluster);
     cluster_wait(cluster, two_clusters_have_met);
     cluster_run(cluster, 5000); /* Longer than it is given. */
     check_strangers(cluster);
 
     /* It is started again with what it has, as one that joins. */
-    cluster_stop(cluster, cluster->subject);
-    cluster->servers[cluster->subject].options.bootstrap_expect = 0;
-    cluster_start(cluster, cluster->subject);
-    subject_gets_no_id(cluster);
+    cluster_stop(cluster, cluster->target);
+    cluster->servers[cluster->target].options.bootstrap_expect = 0;
+    cluster_start(cluster, cluster->target);
+    target_gets_no_id(cluster);
     cluster_wait(cluster, two_clusters_have_met);
     cluster_run(cluster, 5000);
     check_strangers(cluster);
 
     /* What the leader's complaint says to do. */
-    cluster_stop(cluster, cluster->subject);
-    cluster_wipe(cluster, cluster->subject);
-    cluster_start(cluster, cluster->subject);
-    cluster_wait(cluster, subject_votes);
+    cluster_stop(cluster, cluster->target);
+    cluster_wipe(cluster, cluster->target);
+    cluster_start(cluster, cluster->target);
+    cluster_wait(cluster, target_votes);
     cluster_wait(cluster, all_stores_equal);
     cluster_free(cluster);
 }
@@ -400,31 +400,31 @@ static bool removed_in_peace(struct cluster *cluster)
     const uint64_t term = cluster->servers[leader].replica->term;
     struct operation removal;
 
-    cluster->subject = (leader + 1) % 3;
-    cluster_stop(cluster, cluster->subject);
-    removal = operate(cluster, (leader + 2) % 3, REPLICA_REMOVE_ID,
-                      node_id_of(cluster, cluster->subject));
+    cluster->target = (leader + 1) % 3;
+    cluster_stop(cluster, cluster->target);
+    removal =
+        operate(cluster, (leader + 2) % 3, REPLICA_REMOVE_ID, node_id_of(cluster, cluster->target));
     if (removal.failure[0] != 0) {
         if (!lost_by_the_way(removal.failure)) {
             fail_msg("%s", removal.failure);
         }
         return false;
     }
-    cluster_start(cluster, cluster->subject);
+    cluster_start(cluster, cluster->target);
     cluster_run(cluster, 2500 * cluster->plan.raft_multiplier);
     return leader_of(cluster) == leader && cluster->servers[leader].replica->term == term;
 }
 
-static bool subject_is_configured(struct cluster *cluster)
+static bool target_is_configured(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
 
-    return leader >= 0 && place_of(cluster, leader, cluster->subject) != NULL;
+    return leader >= 0 && place_of(cluster, leader, cluster->target) != NULL;
 }
 
-static bool subject_is_not_configured(struct cluster *cluster)
+static bool target_is_not_configured(struct cluster *cluster)
 {
-    return leader_of(cluster) >= 0 && !subject_is_configured(cluster);
+    return leader_of(cluster) >= 0 && !target_is_configured(cluster);
 }
 
 /* Symptom: a server that had left, or that an operator had taken out, had no leader for a minute
@@ -436,14 +436,14 @@ static void who_was_taken_out_comes_back_when_it_is_started_again(void **state)
     uint64_t began_ms;
 
     (void)state;
-    cluster->subject = out;
+    cluster->target = out;
     began_ms = uv_now(&cluster->loop);
     assert_string_equal(
         operate(cluster, (out + 1) % 3, REPLICA_REMOVE_ID, node_id_of(cluster, out)).failure, "");
-    cluster_wait(cluster, subject_is_not_configured);
+    cluster_wait(cluster, target_is_not_configured);
     cluster_stop(cluster, out);
     cluster_start(cluster, out);
-    cluster_wait(cluster, subject_is_configured);
+    cluster_wait(cluster, target_is_configured);
     assert_true(uv_now(&cluster->loop) - began_ms < REPLICA_BAN_MS);
     cluster_free(cluster);
 }
@@ -468,13 +468,13 @@ static void an_operator_removes_a_server_and_moves_leadership_through_any_server
         cluster = cluster_new_as((struct cluster_plan){.servers = 3, .raft_multiplier = patience});
         (void)cluster_leader(cluster);
     }
-    assert_true(subject_is_out(cluster));
+    assert_true(target_is_out(cluster));
     cluster_free(cluster);
 }
 
-static bool subject_is_dead(struct cluster *cluster)
+static bool target_is_dead(struct cluster *cluster)
 {
-    const raft_id id = peers_id(&cluster->servers[cluster->subject].self.id);
+    const raft_id id = peers_id(&cluster->servers[cluster->target].self.id);
     const int leader = leader_of(cluster);
     const struct replica *replica = leader < 0 ? NULL : cluster->servers[leader].replica;
 
@@ -509,17 +509,17 @@ static void a_dead_server_is_given_up_while_min_quorum_allows(void **state)
 
     (void)state;
     set_min_quorum(cluster, 3);
-    cluster->subject = (cluster_leader(cluster) + 1) % 3;
-    cluster_stop(cluster, cluster->subject);
-    cluster_wait(cluster, subject_is_dead);
+    cluster->target = (cluster_leader(cluster) + 1) % 3;
+    cluster_stop(cluster, cluster->target);
+    cluster_wait(cluster, target_is_dead);
     cluster_run(cluster, 2500);
-    assert_false(subject_is_out(cluster));
+    assert_false(target_is_out(cluster));
     set_min_quorum(cluster, 2);
-    cluster_wait(cluster, subject_is_out);
+    cluster_wait(cluster, target_is_out);
 
     /* One of two is no minority: it keeps its place, or the other could decide alone. */
-    cluster->subject = 3 - cluster->subject - cluster_leader(cluster);
-    cluster_stop(cluster, cluster->subject);
+    cluster->target = 3 - cluster->target - cluster_leader(cluster);
+    cluster_stop(cluster, cluster->target);
     cluster_wait(cluster, nobody_leads);
     cluster_free(cluster);
 }

@@ -14,9 +14,9 @@
 
 /* --- wiped --- */
 
-static bool subject_has_a_place(struct cluster *cluster)
+static bool target_has_a_place(struct cluster *cluster)
 {
-    return place_of(cluster, cluster->subject, cluster->subject) != NULL;
+    return place_of(cluster, cluster->target, cluster->target) != NULL;
 }
 
 static void a_wiped_server_does_not_make_a_cluster_of_its_own(void **state)
@@ -34,8 +34,8 @@ static void a_wiped_server_does_not_make_a_cluster_of_its_own(void **state)
     /* The others take it in as a server that has no say yet. The one that it was before is taken
      * out first: as a fourth voter that is dead it would make the next death a loss of the
      * majority. */
-    cluster->subject = wiped;
-    cluster_wait(cluster, subject_has_a_place);
+    cluster->target = wiped;
+    cluster_wait(cluster, target_has_a_place);
     assert_int_equal(voters_of(cluster, wiped, ids), 2);
     cluster_run(cluster, 2500);
     assert_int_equal(voters_of(cluster, wiped, ids), 2);
@@ -43,9 +43,9 @@ static void a_wiped_server_does_not_make_a_cluster_of_its_own(void **state)
     cluster_free(cluster);
 }
 
-static bool subject_is_not_fresh(struct cluster *cluster)
+static bool target_is_not_fresh(struct cluster *cluster)
 {
-    return !cluster->servers[cluster->subject].replica->fresh;
+    return !cluster->servers[cluster->target].replica->fresh;
 }
 
 /* Two of three acknowledged; one of them loses its log. It must not help the third, which lacks
@@ -77,27 +77,27 @@ static void a_wiped_server_under_its_old_id_does_not_vote(void **state)
     cluster_start(cluster, leader);
     (void)cluster_leader(cluster);
     cluster_wait(cluster, all_stores_equal);
-    cluster->subject = wiped;
-    cluster_wait(cluster, subject_is_not_fresh);
+    cluster->target = wiped;
+    cluster_wait(cluster, target_is_not_fresh);
     cluster_free(cluster);
 }
 
-static bool subject_has_caught_up(struct cluster *cluster)
+static bool target_has_caught_up(struct cluster *cluster)
 {
-    return subject_is_not_fresh(cluster) && subject_votes(cluster);
+    return target_is_not_fresh(cluster) && target_votes(cluster);
 }
 
 /* Whichever leads then: the subject becomes a follower of it that has acknowledged all. Else that
  * leader would have nothing to be mistaken about, and would send all from the beginning. */
-static bool subject_has_acknowledged(struct cluster *cluster)
+static bool target_has_acknowledged(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
     struct raft_progress progress;
 
-    cluster->subject = (leader + 1) % 3;
+    cluster->target = (leader + 1) % 3;
     return leader >= 0 &&
            raft_progress(cluster->servers[leader].replica->raft,
-                         peers_id(&cluster->servers[cluster->subject].self.id), 0, &progress) &&
+                         peers_id(&cluster->servers[cluster->target].self.id), 0, &progress) &&
            progress.match_index == raft_last_index(cluster->servers[leader].replica->raft);
 }
 
@@ -105,11 +105,11 @@ static bool subject_has_acknowledged(struct cluster *cluster)
 static int wiped_under;
 static raft_term wiped_term;
 
-static bool subject_is_out_or_another_leads(struct cluster *cluster)
+static bool target_is_out_or_another_leads(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
 
-    return subject_is_out(cluster) ||
+    return target_is_out(cluster) ||
            (leader >= 0 &&
             (leader != wiped_under || cluster->servers[leader].replica->term != wiped_term));
 }
@@ -122,14 +122,14 @@ static void a_wiped_server_under_its_old_id_joins_as_a_new_one(void **state)
 
     (void)state;
     cluster_fill(cluster);
-    cluster_wait(cluster, subject_has_acknowledged);
+    cluster_wait(cluster, target_has_acknowledged);
     wiped_under = leader_of(cluster);
     wiped_term = cluster->servers[wiped_under].replica->term;
-    cluster_stop(cluster, cluster->subject);
-    cluster_wipe(cluster, cluster->subject);
-    cluster_start(cluster, cluster->subject);
-    cluster_wait(cluster, subject_is_out_or_another_leads);
-    cluster_wait(cluster, subject_has_caught_up);
+    cluster_stop(cluster, cluster->target);
+    cluster_wipe(cluster, cluster->target);
+    cluster_start(cluster, cluster->target);
+    cluster_wait(cluster, target_is_out_or_another_leads);
+    cluster_wait(cluster, target_has_caught_up);
     cluster_wait(cluster, all_stores_equal);
     cluster_free(cluster);
 }

@@ -38,9 +38,9 @@ static bool all_hear_two_against_the_first(struct cluster *cluster)
     return true;
 }
 
-static bool subject_hears_none_against_the_first(struct cluster *cluster)
+static bool target_hears_none_against_the_first(struct cluster *cluster)
 {
-    return reporters(cluster, cluster->subject, 0) == 0;
+    return reporters(cluster, cluster->target, 0) == 0;
 }
 
 static void on_failure_report(void *context)
@@ -55,7 +55,7 @@ static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
     size_t voters;
 
     (void)state;
-    cluster->subject = 2;
+    cluster->target = 2;
     cluster->servers[2].replica->options.on_failure_report = on_failure_report;
     cluster->servers[2].replica->options.context = &told;
     report_failures(cluster, 0, 0, 3);
@@ -75,7 +75,7 @@ static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
 
     report_failures(cluster, 0, 1, 2);
     report_failures(cluster, 1, 0, 0);
-    cluster_wait(cluster, subject_hears_none_against_the_first);
+    cluster_wait(cluster, target_hears_none_against_the_first);
     cluster_free(cluster);
 }
 

@@ -21,22 +21,22 @@ static void fill(struct cluster *cluster, int which, bool full)
 }
 
 /* The leader has heard that cluster->subject is short of space, or is not any more. */
-static bool leader_counts_on_subject(struct cluster *cluster)
+static bool leader_counts_on_target(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
 
     return leader >= 0 && !replica_space_is_short(cluster->servers[leader].replica,
-                                                  raft_id_of(cluster, cluster->subject));
+                                                  raft_id_of(cluster, cluster->target));
 }
 
-static bool leader_does_not_count_on_subject(struct cluster *cluster)
+static bool leader_does_not_count_on_target(struct cluster *cluster)
 {
-    return leader_of(cluster) >= 0 && !leader_counts_on_subject(cluster);
+    return leader_of(cluster) >= 0 && !leader_counts_on_target(cluster);
 }
 
-static bool subject_leads(struct cluster *cluster)
+static bool target_leads(struct cluster *cluster)
 {
-    return leader_of(cluster) == cluster->subject && all_know_a_leader(cluster);
+    return leader_of(cluster) == cluster->target && all_know_a_leader(cluster);
 }
 
 /* Those of three that are not the leader, the one with the lower number first. */
@@ -78,39 +78,39 @@ static void a_leader_without_space_hands_over_to_a_server_that_has_it(void **sta
     cluster_put(cluster, leader, "before", "1");
     cluster_written(cluster);
     fill(cluster, first, true);
-    cluster->subject = first;
-    cluster_wait(cluster, leader_does_not_count_on_subject);
+    cluster->target = first;
+    cluster_wait(cluster, leader_does_not_count_on_target);
     fill(cluster, leader, true);
-    cluster->subject = second;
-    cluster_wait(cluster, subject_leads);
+    cluster->target = second;
+    cluster_wait(cluster, target_leads);
     put_in_the_end(cluster, second, "after");
 
     /* The new one hears of both, and keeps to who has space again. */
-    cluster->subject = leader;
-    cluster_wait(cluster, leader_does_not_count_on_subject);
+    cluster->target = leader;
+    cluster_wait(cluster, leader_does_not_count_on_target);
     fill(cluster, first, false);
-    cluster->subject = first;
-    cluster_wait(cluster, leader_counts_on_subject);
+    cluster->target = first;
+    cluster_wait(cluster, leader_counts_on_target);
     fill(cluster, second, true);
-    cluster_wait(cluster, subject_leads);
+    cluster_wait(cluster, target_leads);
     cluster_free(cluster);
 }
 
 /* Of the server behind cluster->subject, whoever leads. */
-static struct replica *neighbour_of_subject(struct cluster *cluster)
+static struct replica *neighbour_of_target(struct cluster *cluster)
 {
-    return cluster->servers[(cluster->subject + 1) % 3].replica;
+    return cluster->servers[(cluster->target + 1) % 3].replica;
 }
 
-static bool neighbour_does_not_count_on_subject(struct cluster *cluster)
+static bool neighbour_does_not_count_on_target(struct cluster *cluster)
 {
-    return replica_space_is_short(neighbour_of_subject(cluster),
-                                  raft_id_of(cluster, cluster->subject));
+    return replica_space_is_short(neighbour_of_target(cluster),
+                                  raft_id_of(cluster, cluster->target));
 }
 
-static bool neighbour_counts_on_subject(struct cluster *cluster)
+static bool neighbour_counts_on_target(struct cluster *cluster)
 {
-    return !neighbour_does_not_count_on_subject(cluster);
+    return !neighbour_does_not_count_on_target(cluster);
 }
 
 /* The connection to who is short broke, but not the one from there: nothing tells it to speak. Or
@@ -121,16 +121,16 @@ static void what_is_known_of_anothers_space_comes_right_again(void **state)
 
     (void)state;
     (void)cluster_leader(cluster);
-    fill(cluster, cluster->subject, true);
-    cluster_wait(cluster, neighbour_does_not_count_on_subject);
-    replica_space_forget(neighbour_of_subject(cluster), raft_id_of(cluster, cluster->subject));
-    cluster_wait(cluster, neighbour_does_not_count_on_subject);
+    fill(cluster, cluster->target, true);
+    cluster_wait(cluster, neighbour_does_not_count_on_target);
+    replica_space_forget(neighbour_of_target(cluster), raft_id_of(cluster, cluster->target));
+    cluster_wait(cluster, neighbour_does_not_count_on_target);
 
-    cluster->subject = 1;
-    replica_on_space(neighbour_of_subject(cluster), raft_id_of(cluster, cluster->subject),
+    cluster->target = 1;
+    replica_on_space(neighbour_of_target(cluster), raft_id_of(cluster, cluster->target),
                      SLICE_LITERAL("\1"));
-    assert_true(neighbour_does_not_count_on_subject(cluster));
-    cluster_wait(cluster, neighbour_counts_on_subject);
+    assert_true(neighbour_does_not_count_on_target(cluster));
+    cluster_wait(cluster, neighbour_counts_on_target);
     cluster_free(cluster);
 }
 
@@ -184,13 +184,13 @@ static void where_nobody_has_space_the_leader_stays_and_takes_writes_when_it_has
     cluster_free(cluster);
 }
 
-static bool subject_follows_a_full_leader(struct cluster *cluster)
+static bool target_follows_a_full_leader(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
 
-    return leader >= 0 && leader != cluster->subject && all_know_a_leader(cluster) &&
+    return leader >= 0 && leader != cluster->target && all_know_a_leader(cluster) &&
            cluster->servers[leader].replica->space.store_full && all_stores_equal(cluster) &&
-           place_of(cluster, cluster->subject, cluster->subject) != NULL;
+           place_of(cluster, cluster->target, cluster->target) != NULL;
 }
 
 /* Symptom: while the leader's state was full, a delete, or the end of a session, that reached a
@@ -211,19 +211,19 @@ static void a_full_leader_judges_what_is_forwarded_together_one_by_one(void **st
     cluster_stop(cluster, 0);
     cluster->servers[0].options.state_bytes_max = REPLICA_STATE_RESERVE_BYTES;
     cluster_start(cluster, 0);
-    cluster->plan.expect = 3;                 /* The next one makes no cluster of its own. */
-    cluster->subject = cluster_grow(cluster); /* Which has space, and no vote. */
-    cluster_wait(cluster, subject_follows_a_full_leader);
+    cluster->plan.expect = 3;                /* The next one makes no cluster of its own. */
+    cluster->target = cluster_grow(cluster); /* Which has space, and no vote. */
+    cluster_wait(cluster, target_follows_a_full_leader);
 
-    struct replica *follower = cluster->servers[cluster->subject].replica;
+    struct replica *follower = cluster->servers[cluster->target].replica;
     const uint64_t asked = follower->last_request;
 
-    cluster_put(cluster, cluster->subject, "more", "1");
+    cluster_put(cluster, cluster->target, "more", "1");
     command_encode_kv(&command, COMMAND_KV_DELETE, slice_from_text(key), SLICE_EMPTY, 0, 0, NULL);
-    cluster_propose(cluster, cluster->subject, &command);
-    cluster_put(cluster, cluster->subject, "most", "1");
+    cluster_propose(cluster, cluster->target, &command);
+    cluster_put(cluster, cluster->target, "most", "1");
     command_encode_session_destroy(&command, &session, slice_from_text("test"));
-    cluster_propose(cluster, cluster->subject, &command);
+    cluster_propose(cluster, cluster->target, &command);
     buffer_deinit(&command);
     cluster_wait(cluster, all_is_answered);
     assert_true(follower->last_request >= asked + 1 + 4); /* Together, and then one by one. */
@@ -232,19 +232,19 @@ static void a_full_leader_judges_what_is_forwarded_together_one_by_one(void **st
     struct store_txn txn;
     struct kv_entry entry;
 
-    assert_int_equal(store_read_begin(cluster->servers[cluster->subject].store, &txn), STORE_OK);
+    assert_int_equal(store_read_begin(cluster->servers[cluster->target].store, &txn), STORE_OK);
     assert_int_equal(kv_get(&txn, slice_from_text(key), &entry), STORE_ENOTFOUND);
     store_read_end(&txn);
     cluster_free(cluster);
 }
 
-static bool leader_sees_that_subject_is_fresh(struct cluster *cluster)
+static bool leader_sees_that_target_is_fresh(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
     const struct replica_peer_status *peer_status =
         leader < 0 ? NULL
                    : replica_peer_status_of(cluster->servers[leader].replica,
-                                            raft_id_of(cluster, cluster->subject));
+                                            raft_id_of(cluster, cluster->target));
 
     return peer_status != NULL && peer_status->said.fresh;
 }
@@ -275,11 +275,11 @@ static void who_has_lost_its_log_is_not_handed_leadership(void **state)
     fresh->fresh = true; /* And has not caught up with this leader yet. */
     fresh->fresh_term = fresh->term;
     fresh->fresh_index = UINT64_MAX;
-    cluster->subject = first;
-    cluster_wait(cluster, leader_sees_that_subject_is_fresh);
-    cluster->subject = second;
+    cluster->target = first;
+    cluster_wait(cluster, leader_sees_that_target_is_fresh);
+    cluster->target = second;
     /* The first try may be given up: on a busy machine an election takes longer than it waits. */
-    for (int round = 0; round < 600 && !subject_leads(cluster); round++) {
+    for (int round = 0; round < 600 && !target_leads(cluster); round++) {
         assert_int_not_equal(leader_of(cluster), first);
         if (leader_of(cluster) == leader && cluster->open == 0) {
             cluster->open++;
@@ -287,7 +287,7 @@ static void who_has_lost_its_log_is_not_handed_leadership(void **state)
         }
         cluster_run(cluster, 100);
     }
-    assert_true(subject_leads(cluster));
+    assert_true(target_leads(cluster));
     cluster_wait(cluster, all_is_answered);
     cluster_free(cluster);
 }

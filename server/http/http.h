@@ -166,7 +166,7 @@ void http_server_serve_agents(struct http_server *http, struct port *port);
 /* Another protocol on the server port, whose calls are requests in other words: so they meet the
  * same rules, rights, limits and time-outs. `state` is one connection's or channel's, zeroed at
  * first. A function that returns false ends it. */
-struct http_dialect {
+struct http_adapter {
     bool multiplexed; /* by yamux: each channel speaks it */
     size_t state_bytes;
     /* Takes what has come, which is empty at its end, and appends what that says in HTTP. */
@@ -179,7 +179,7 @@ struct http_dialect {
 /* For a port_take, after http_server_serve_agents. Dialect and context are borrowed until the loop
  * has ended. */
 void http_server_take(struct http_server *http, struct stream *stream,
-                      const struct http_dialect *dialect, void *context);
+                      const struct http_adapter *adapter, void *context);
 /* Whether the request is the translation of a call from one of Consul's agents. That has filled in
  * its defaults, and wants nil and empty lists back as it gave them. */
 bool http_is_call(const struct http_request *request);

@@ -28,7 +28,7 @@ struct http_agent {
     struct http_client client; /* what its requests use together */
     size_t references;         /* of the trunk and of requests */
     char node[256];
-    const struct http_dialect *dialect; /* NULL: one of our own agents */
+    const struct http_adapter *adapter; /* NULL: one of our own agents */
     void *context;                      /* the dialect's */
 };
 
@@ -42,7 +42,7 @@ static void agent_release(struct http_agent *agent)
 void http_agent_forget(struct http_conn *conn)
 {
     if (conn->call != NULL) {
-        conn->agent->dialect->forget(conn->agent->context, conn->call, true);
+        conn->agent->adapter->forget(conn->agent->context, conn->call, true);
         free(conn->call);
         conn->call = NULL;
     }
@@ -86,7 +86,7 @@ bool http_call_hear(struct http_conn *conn, struct buffer *input, size_t count)
     struct buffer request = {0};
 
     input->size -= count;
-    bool ok = agent->dialect->hear(
+    bool ok = agent->adapter->hear(
         agent->context, conn->call,
         count == 0 ? SLICE_EMPTY : slice_from(input->data + input->size, count), &request);
 
@@ -110,9 +110,9 @@ struct http_body *http_call_say(struct http_conn *conn, struct slice head,
     const struct http_agent *agent = conn->agent;
     struct buffer reply = {0};
     const bool ok =
-        (head.size == 0 || agent->dialect->say(agent->context, conn->call, head, &reply)) &&
+        (head.size == 0 || agent->adapter->say(agent->context, conn->call, head, &reply)) &&
         (body == NULL || body->bytes.size == 0 ||
-         agent->dialect->say(agent->context, conn->call, buffer_slice(&body->bytes), &reply));
+         agent->adapter->say(agent->context, conn->call, buffer_slice(&body->bytes), &reply));
     struct http_body *said = ok && !reply.failed ? http_body_new(&reply) : NULL;
 
     buffer_deinit(&reply);
@@ -124,7 +124,7 @@ struct http_body *http_call_say(struct http_conn *conn, struct slice head,
 
 void http_call_answered(struct http_conn *conn)
 {
-    conn->agent->dialect->forget(conn->agent->context, conn->call, false);
+    conn->agent->adapter->forget(conn->agent->context, conn->call, false);
 }
 
 /* Makes a connection, which has its stream, one of the agent's. */
@@ -135,7 +135,7 @@ static void agent_adopt(struct http_agent *agent, struct http_conn *conn)
     conn->agent = agent;
     conn->client = &agent->client;
     memcpy(conn->request.caller.address, agent->client.address, sizeof(agent->client.address));
-    if ((agent->dialect != NULL && (conn->call = calloc(1, agent->dialect->state_bytes)) == NULL) ||
+    if ((agent->adapter != NULL && (conn->call = calloc(1, agent->adapter->state_bytes)) == NULL) ||
         stream_read_start(&conn->stream) != 0) {
         http_conn_close(conn);
     } else {
@@ -205,14 +205,14 @@ static const struct mux_conn_handlers agent_mux_conn_handlers = {
     .on_down = agent_on_down,
 };
 
-static const struct mux_conn_handlers dialect_mux_conn_handlers = {
+static const struct mux_conn_handlers adapter_mux_conn_handlers = {
     .on_channel = agent_on_channel,
     .on_go_away = agent_on_go_away,
     .on_down = agent_on_down,
 };
 
 void http_server_take(struct http_server *http, struct stream *stream,
-                      const struct http_dialect *dialect, void *context)
+                      const struct http_adapter *adapter, void *context)
 {
     struct http_agent *agent = malloc(sizeof(*agent));
     struct sockaddr_storage from;
@@ -223,14 +223,14 @@ void http_server_take(struct http_server *http, struct stream *stream,
     }
     /* The client's first count is the agent's own: it is never given back alone. */
     *agent = (struct http_agent){
-        .http = http, .references = 1, .client.count = 1, .dialect = dialect, .context = context};
-    if (dialect != NULL && stream_peer(stream, &from) == 0) {
+        .http = http, .references = 1, .client.count = 1, .adapter = adapter, .context = context};
+    if (adapter != NULL && stream_peer(stream, &from) == 0) {
         stream_address_bytes(&from, agent->client.address);
     }
-    if (dialect == NULL || dialect->multiplexed) {
+    if (adapter == NULL || adapter->multiplexed) {
         agent->mux_conn = mux_conn_take(
             &http->mux_conns, stream,
-            dialect == NULL ? &agent_mux_conn_handlers : &dialect_mux_conn_handlers, agent);
+            adapter == NULL ? &agent_mux_conn_handlers : &adapter_mux_conn_handlers, agent);
     } else if ((conn = http_conn_new(http)) != NULL) {
         if (stream_take(&conn->stream, stream, &http_stream_handlers, conn) == 0) {
             agent_adopt(agent, conn);
@@ -257,7 +257,7 @@ static void agents_go_away(struct http_server *http)
 
     LIST_FOREACH(agent, &http->agents, entry)
     {
-        if (agent->dialect == NULL) {
+        if (agent->adapter == NULL) {
             mux_conn_go_away(agent->mux_conn);
         }
     }
@@ -323,7 +323,7 @@ void http_agents_hang_up(struct http_server *http)
 {
     for (struct http_agent *agent = LIST_FIRST(&http->agents), *next; agent != NULL; agent = next) {
         next = LIST_NEXT(agent, entry);
-        if (agent->dialect != NULL) {
+        if (agent->adapter != NULL) {
             LIST_REMOVE(agent, entry);
             mux_conn_end(agent->mux_conn);
             agent_release(agent);

@@ -95,10 +95,10 @@ static void rpc_freshness(void *context, struct replica_freshness *out)
 }
 
 static void rpc_take(struct server *server, struct stream *stream,
-                     const struct http_dialect *dialect)
+                     const struct http_adapter *adapter)
 {
     if (server->daemon.http != NULL) {
-        http_server_take(server->daemon.http, stream, dialect, &server->rpc);
+        http_server_take(server->daemon.http, stream, adapter, &server->rpc);
     }
 }
 

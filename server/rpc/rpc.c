@@ -294,9 +294,9 @@ static bool call_say(void *context, void *state, struct slice bytes, struct buff
     return ok;
 }
 
-const struct http_dialect rpc_calls = {false, sizeof(struct call), call_hear, call_say,
+const struct http_adapter rpc_calls = {false, sizeof(struct call), call_hear, call_say,
                                        call_forget};
-const struct http_dialect rpc_yamux = {true, sizeof(struct call), call_hear, call_say, call_forget};
+const struct http_adapter rpc_yamux = {true, sizeof(struct call), call_hear, call_say, call_forget};
 
 /* --- Snapshots --- */
 
@@ -367,5 +367,5 @@ static bool snapshot_say(void *context, void *state, struct slice bytes, struct 
     return true;
 }
 
-const struct http_dialect rpc_snapshots = {false, sizeof(struct call), snapshot_hear, snapshot_say,
+const struct http_adapter rpc_snapshots = {false, sizeof(struct call), snapshot_hear, snapshot_say,
                                            call_forget};

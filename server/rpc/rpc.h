@@ -39,6 +39,6 @@ struct rpc {
 
 /* The protocol adapters for PORT_BYTE_CALLS, PORT_BYTE_YAMUX and PORT_BYTE_SNAPSHOT,
  * respectively. */
-extern const struct http_dialect rpc_calls, rpc_yamux, rpc_snapshots;
+extern const struct http_adapter rpc_calls, rpc_yamux, rpc_snapshots;
 
 #endif

@@ -21,27 +21,27 @@ static void fuzz_freshness(void *context, struct replica_freshness *out)
     *out = (struct replica_freshness){.known_leader = context == NULL};
 }
 
-static void fuzz_dialect(const struct http_dialect *dialect, struct slice bytes)
+static void fuzz_adapter(const struct http_adapter *adapter, struct slice bytes)
 {
     struct rpc rpc = {.datacenter = "dc1", .service = fuzz_service, .freshness = fuzz_freshness};
     struct buffer request = {0}, reply = {0};
-    void *state = calloc(1, dialect->state_bytes);
+    void *state = calloc(1, adapter->state_bytes);
     const size_t half = bytes.size / 2;
 
-    if (dialect->hear(&rpc, state, slice_from(bytes.data, half), &request) &&
-        dialect->hear(&rpc, state, slice_from(bytes.data + half, bytes.size - half), &request) &&
+    if (adapter->hear(&rpc, state, slice_from(bytes.data, half), &request) &&
+        adapter->hear(&rpc, state, slice_from(bytes.data + half, bytes.size - half), &request) &&
         request.size > 0) {
         buffer_append_char(&request, '\0');
         const char *target = strchr(request.data, ' ') + 1;
 
         assert(slice_starts_with(slice_from_text(target + strcspn(target, " \r\n")),
                                  SLICE_LITERAL(" HTTP/1.1\r\nHost: rpc\r\n")));
-        assert(dialect->say(&rpc, state,
+        assert(adapter->say(&rpc, state,
                             SLICE_LITERAL("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n[]"),
                             &reply) &&
                reply.size > 0);
     }
-    dialect->forget(&rpc, state, true);
+    adapter->forget(&rpc, state, true);
     assert(rpc.held_bytes == 0);
     free(state);
     buffer_deinit(&request);
@@ -53,8 +53,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     const struct slice bytes = slice_from((const char *)data, size);
     struct buffer json = {0}, packed = {0};
 
-    fuzz_dialect(&rpc_yamux, bytes);
-    fuzz_dialect(&rpc_snapshots, bytes);
+    fuzz_adapter(&rpc_yamux, bytes);
+    fuzz_adapter(&rpc_snapshots, bytes);
     assert(!record_to_json(&json, bytes) || record_from_json(&packed, buffer_slice(&json)));
     (void)record_from_json(&packed, bytes);
     buffer_deinit(&json);

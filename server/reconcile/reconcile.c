@@ -144,7 +144,7 @@ static void reconcile_report_failures(const struct reconcile *reconcile)
 
 /* --- comparing --- */
 
-static enum reconcile_rumour reconcile_rumour(const struct member *member)
+static enum reconcile_gossip_status reconcile_gossip_status(const struct member *member)
 {
     switch (member->status) {
     case MEMBER_ALIVE:
@@ -170,7 +170,7 @@ static void reconcile_judge_member(struct reconcile *reconcile, const struct mem
 {
     const struct reconcile_limits *limits = &reconcile->options.limits;
     struct reconcile_evidence evidence = {
-        .rumour = reconcile_rumour(member),
+        .gossip_status = reconcile_gossip_status(member),
         .since_ms = duration_since_ms(reconcile_since_ms(reconcile, member), now_ms),
         .unsynced = member_tag(member, MEMBER_TAG_UNSYNCED).size > 0,
         .session_check_grace_ms = limits->session_check_grace_ms,

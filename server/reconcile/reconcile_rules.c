@@ -27,14 +27,14 @@ struct reconcile_verdict reconcile_judge(const struct reconcile_evidence *eviden
 {
     struct reconcile_verdict verdict = {.until_ms = UINT64_MAX};
 
-    if (evidence->rumour == RECONCILE_LEFT) {
+    if (evidence->gossip_status == RECONCILE_LEFT) {
         verdict.status =
             evidence->leave_ends_sessions ? CATALOG_MEMBER_REMOVED : CATALOG_MEMBER_GONE;
     } else if (evidence->reporters > evidence->voters / 2) {
         /* Others may be faster: here it has not failed yet. */
         verdict = reconcile_judge_failed(
-            evidence, evidence->rumour == RECONCILE_FAILED ? evidence->since_ms : 0);
-    } else if (evidence->rumour == RECONCILE_ALIVE) {
+            evidence, evidence->gossip_status == RECONCILE_FAILED ? evidence->since_ms : 0);
+    } else if (evidence->gossip_status == RECONCILE_ALIVE) {
         verdict.status = CATALOG_MEMBER_ALIVE;
         if (evidence->unsynced && evidence->since_ms < RECONCILE_UNSYNCED_MS) {
             verdict.unsynced = true;

@@ -24,10 +24,10 @@ enum {
 /* --- one member --- */
 
 /* What this server's own gossip says of a member. */
-enum reconcile_rumour { RECONCILE_ALIVE = 1, RECONCILE_FAILED, RECONCILE_LEFT };
+enum reconcile_gossip_status { RECONCILE_ALIVE = 1, RECONCILE_FAILED, RECONCILE_LEFT };
 
 struct reconcile_evidence {
-    enum reconcile_rumour rumour;
+    enum reconcile_gossip_status gossip_status;
     uint64_t since_ms; /* for how long; a new leader counts from its election on */
     size_t reporters;  /* voters that hold it for failed, each by its own observation, */
     size_t voters;     /* of so many */

@@ -36,7 +36,7 @@ struct fleet_member {
     unsigned id;
     char name[FLEET_NAME_BYTES];
     size_t machine; /* stands for the member's address */
-    enum reconcile_rumour rumour;
+    enum reconcile_gossip_status gossip_status;
     uint64_t heard_ms;
     uint64_t changed_ms;
 };
@@ -303,11 +303,11 @@ static void fleet_hear(struct fleet *fleet, size_t number)
         *member = (struct fleet_member){0};
     }
     const uint64_t changed_ms =
-        member->rumour == RECONCILE_ALIVE ? member->changed_ms : fleet->sim.now_ms;
+        member->gossip_status == RECONCILE_ALIVE ? member->changed_ms : fleet->sim.now_ms;
 
     *member = (struct fleet_member){.id = machine->id,
                                     .machine = number,
-                                    .rumour = RECONCILE_ALIVE,
+                                    .gossip_status = RECONCILE_ALIVE,
                                     .heard_ms = fleet->sim.now_ms,
                                     .changed_ms = changed_ms};
     memcpy(member->name, machine->name, sizeof(member->name));
@@ -324,11 +324,11 @@ static void fleet_judge_members(struct fleet *fleet)
         struct fleet_member *member = &fleet->members[i];
         const uint64_t silent_ms = fleet->sim.now_ms - member->heard_ms;
 
-        if (member->rumour == RECONCILE_ALIVE && silent_ms > FLEET_FAILED_MS) {
-            member->rumour = RECONCILE_FAILED;
+        if (member->gossip_status == RECONCILE_ALIVE && silent_ms > FLEET_FAILED_MS) {
+            member->gossip_status = RECONCILE_FAILED;
             member->changed_ms = fleet->sim.now_ms;
-        } else if (member->rumour == RECONCILE_FAILED && silent_ms > FLEET_GIVEN_UP_MS) {
-            member->rumour = RECONCILE_LEFT;
+        } else if (member->gossip_status == RECONCILE_FAILED && silent_ms > FLEET_GIVEN_UP_MS) {
+            member->gossip_status = RECONCILE_LEFT;
         }
     }
 }
@@ -342,7 +342,7 @@ static size_t fleet_reporters(const struct fleet *fleet, const struct fleet_memb
 
     for (size_t i = 0; i < FLEET_MACHINES; i++) {
         count += fleet->machines[i].up && i != member->machine &&
-                 (member->rumour == RECONCILE_FAILED ||
+                 (member->gossip_status == RECONCILE_FAILED ||
                   (machine->id == member->id && machine->mute_to == i));
     }
     return count;
@@ -355,7 +355,7 @@ static struct reconcile_verdict fleet_judge(const struct fleet *fleet,
     const uint64_t since_ms =
         member->changed_ms > fleet->leader_since_ms ? member->changed_ms : fleet->leader_since_ms;
     const struct reconcile_evidence evidence = {
-        .rumour = member->rumour,
+        .gossip_status = member->gossip_status,
         .since_ms = fleet->sim.now_ms - since_ms,
         .reporters = fleet_reporters(fleet, member),
         .voters = FLEET_MACHINES,
@@ -483,7 +483,7 @@ static void fleet_disturb(struct fleet *fleet)
         fleet_stop(fleet, machine);
         machine->gone = true;
         if (member != NULL) {
-            member->rumour = RECONCILE_LEFT;
+            member->gossip_status = RECONCILE_LEFT;
         }
         break;
     case 3:
@@ -553,7 +553,7 @@ static void fleet_excuse_heir(struct fleet *fleet, const struct fleet_machine *m
     for (size_t i = 0; i < fleet->member_count; i++) {
         const struct fleet_member *member = &fleet->members[i];
 
-        if (member->id != machine->id && member->rumour == RECONCILE_ALIVE &&
+        if (member->id != machine->id && member->gossip_status == RECONCILE_ALIVE &&
             strcmp(member->name, machine->name) == 0 &&
             machine != &fleet->machines[member->machine]) {
             fleet_excuse(fleet, FLEET_FAILED_MS + FLEET_GRACE_MS);

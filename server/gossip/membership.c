@@ -275,22 +275,22 @@ static bool is_allowed(const struct membership *membership, const struct gossip_
     return allowed;
 }
 
-static const char *on_stranger(void *context, const struct gossip_member *stranger)
+static const char *on_newcomer(void *context, const struct gossip_member *newcomer)
 {
     struct membership *membership = context;
     struct link_identity peer = {.has_cluster_id = true};
 
-    if (!is_allowed(membership, &stranger->address)) {
+    if (!is_allowed(membership, &newcomer->address)) {
         return "its address is in none of serf_lan_allowed_cidrs";
     }
-    (void)slice_copy_text(stranger->name, peer.name, sizeof(peer.name)); /* for the reason only */
+    (void)slice_copy_text(newcomer->name, peer.name, sizeof(peer.name)); /* for the reason only */
     (void)snprintf(peer.datacenter, sizeof(peer.datacenter), "%s", membership->identity.datacenter);
-    if (!uuid_parse(gossip_tag(stranger, CLUSTER_TAG), &peer.cluster_id) ||
+    if (!uuid_parse(gossip_tag(newcomer, CLUSTER_TAG), &peer.cluster_id) ||
         hello_fits(&membership->identity, &peer, membership->reason, sizeof(membership->reason))) {
         return NULL;
     }
     /* It came before one of both knew its cluster. */
-    struct entry *entry = member_index_find(&membership->member_index, stranger->name);
+    struct entry *entry = member_index_find(&membership->member_index, newcomer->name);
     if (entry != NULL && !entry->foreign) {
         member_index_reject(&membership->member_index, entry);
         wake(membership);
@@ -514,7 +514,7 @@ static int start_pool(struct membership *membership, const struct membership_opt
         .join_interval_ms = options->join_interval_ms,
         .join_attempts_max = options->join_count > 0 ? options->join_attempts_max : 0,
         .on_event = on_gossip,
-        .refuse = on_stranger,
+        .refuse = on_newcomer,
         .on_alone = on_alone,
         .on_back = on_back,
         .context = membership,

@@ -55,7 +55,7 @@ struct pool {
     void (*on_event)(void *context, const struct gossip_event *event);
     void (*on_alone)(void *context);
     void (*on_back)(void *context);
-    const char *(*refuse)(void *context, const struct gossip_member *stranger);
+    const char *(*refuse)(void *context, const struct gossip_member *newcomer);
     void *context;
     uv_udp_t udp;
     uv_timer_t timer;
@@ -630,11 +630,11 @@ static void pool_on_tell(void *context, const struct gossip_event *event)
     pool->on_event(pool->context, event);
 }
 
-static const char *pool_on_stranger(void *context, const struct gossip_member *stranger)
+static const char *pool_on_newcomer(void *context, const struct gossip_member *newcomer)
 {
     struct pool *pool = context;
 
-    return pool->refuse(pool->context, stranger);
+    return pool->refuse(pool->context, newcomer);
 }
 
 /* --- life --- */
@@ -694,7 +694,7 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
         .send = pool_on_send,
         .call = pool_on_call,
         .tell = pool_on_tell,
-        .refuse = options->refuse == NULL ? NULL : pool_on_stranger,
+        .refuse = options->refuse == NULL ? NULL : pool_on_newcomer,
     };
     random_bytes(&core.seed, sizeof(core.seed));
     random_bytes(core.nonce, sizeof(core.nonce));

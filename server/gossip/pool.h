@@ -41,7 +41,7 @@ struct pool_options {
      * still. It comes before the core hears it, and may change the core. May be NULL. */
     void (*on_back)(void *context);
     /* As in struct gossip_callbacks. */
-    const char *(*refuse)(void *context, const struct gossip_member *stranger);
+    const char *(*refuse)(void *context, const struct gossip_member *newcomer);
     void *context;
 };
 

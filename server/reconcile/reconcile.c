@@ -243,7 +243,7 @@ static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, u
         .datacenter = reconcile->options.datacenter,
         .now_ms = now_ms,
         .members = members,
-        .strangers = &reconcile->strangers,
+        .orphans = &reconcile->orphans,
         .session_check_grace_ms = reconcile->options.limits.session_check_grace_ms,
     };
     bool whole = true;
@@ -277,7 +277,7 @@ static bool reconcile_may_compare(struct reconcile *reconcile, uint64_t now_ms)
 {
     if (!replica_is_leader(reconcile->options.replica)) {
         if (reconcile->leader_since_ms != 0) {
-            reconcile_strangers_deinit(&reconcile->strangers);
+            reconcile_orphans_deinit(&reconcile->orphans);
         }
         reconcile->leader_since_ms = 0;
         reconcile->again = false;
@@ -367,6 +367,6 @@ void reconcile_stop(struct reconcile *reconcile)
     }
     reconcile->proposals = NULL;
     reconcile->running = false;
-    reconcile_strangers_deinit(&reconcile->strangers);
+    reconcile_orphans_deinit(&reconcile->orphans);
     uv_close((uv_handle_t *)&reconcile->timer, NULL);
 }

@@ -50,7 +50,7 @@ struct reconcile {
     uint64_t leader_since_ms; /* 0: not the leader */
     uint64_t rest_ms;         /* no look before this time */
     uint64_t wake_ms;         /* a verdict changes by itself then */
-    struct reconcile_strangers strangers;
+    struct reconcile_orphans orphans;
     size_t sought; /* strangers whose addresses were tried, in the order of the catalog */
     size_t seen;   /* by this look */
 };

@@ -228,15 +228,15 @@ static bool reconcile_is_critical(const struct reconcile_comparison *comparison,
 
 /* --- nodes that no member stands behind --- */
 
-struct reconcile_stranger {
+struct reconcile_orphan {
     uint64_t hash; /* of the node's id */
     uint64_t since_ms;
 };
 
-static int reconcile_compare_strangers(const void *left, const void *right)
+static int reconcile_compare_orphans(const void *left, const void *right)
 {
-    const struct reconcile_stranger *a = left;
-    const struct reconcile_stranger *b = right;
+    const struct reconcile_orphan *a = left;
+    const struct reconcile_orphan *b = right;
 
     return (a->hash > b->hash) - (a->hash < b->hash);
 }
@@ -244,43 +244,43 @@ static int reconcile_compare_strangers(const void *left, const void *right)
 /* How long the leader has missed the node's member; from the first time on that it is asked. */
 static uint64_t reconcile_missed_ms(const struct reconcile_view *view, struct slice id)
 {
-    struct reconcile_strangers *strangers = view->strangers;
-    struct reconcile_stranger stranger = {reconcile_hash(id), view->now_ms};
-    const struct reconcile_stranger *known =
-        strangers->known.size == 0
+    struct reconcile_orphans *orphans = view->orphans;
+    struct reconcile_orphan orphan = {reconcile_hash(id), view->now_ms};
+    const struct reconcile_orphan *known =
+        orphans->known.size == 0
             ? NULL
-            : bsearch(&stranger, strangers->known.data, strangers->known.size / sizeof(stranger),
-                      sizeof(stranger), reconcile_compare_strangers);
+            : bsearch(&orphan, orphans->known.data, orphans->known.size / sizeof(orphan),
+                      sizeof(orphan), reconcile_compare_orphans);
 
     if (known != NULL) {
-        stranger.since_ms = known->since_ms;
+        orphan.since_ms = known->since_ms;
     }
-    buffer_append(&strangers->next, &stranger, sizeof(stranger));
-    return view->now_ms - stranger.since_ms;
+    buffer_append(&orphans->next, &orphan, sizeof(orphan));
+    return view->now_ms - orphan.since_ms;
 }
 
 /* Those that were not met again are forgotten. */
-static void reconcile_strangers_turn(struct reconcile_strangers *strangers)
+static void reconcile_orphans_turn(struct reconcile_orphans *orphans)
 {
-    const struct buffer known = strangers->known;
+    const struct buffer known = orphans->known;
 
-    if (strangers->next.failed) {
-        buffer_clear(&strangers->next); /* No memory: the old ones stay known. */
+    if (orphans->next.failed) {
+        buffer_clear(&orphans->next); /* No memory: the old ones stay known. */
         return;
     }
-    if (strangers->next.size > 0) {
-        qsort(strangers->next.data, strangers->next.size / sizeof(struct reconcile_stranger),
-              sizeof(struct reconcile_stranger), reconcile_compare_strangers);
+    if (orphans->next.size > 0) {
+        qsort(orphans->next.data, orphans->next.size / sizeof(struct reconcile_orphan),
+              sizeof(struct reconcile_orphan), reconcile_compare_orphans);
     }
-    strangers->known = strangers->next;
-    strangers->next = known;
-    buffer_clear(&strangers->next);
+    orphans->known = orphans->next;
+    orphans->next = known;
+    buffer_clear(&orphans->next);
 }
 
-void reconcile_strangers_deinit(struct reconcile_strangers *strangers)
+void reconcile_orphans_deinit(struct reconcile_orphans *orphans)
 {
-    buffer_deinit(&strangers->known);
-    buffer_deinit(&strangers->next);
+    buffer_deinit(&orphans->known);
+    buffer_deinit(&orphans->next);
 }
 
 static bool reconcile_is_server(const struct reconcile_view *view, struct slice id)
@@ -315,10 +315,10 @@ static enum catalog_member_status reconcile_missed(const struct reconcile_compar
 }
 
 /* Those without a serfHealth never had a member: clients registered them. */
-static void reconcile_stranger(struct reconcile_comparison *comparison,
-                               const struct catalog_node *node)
+static void reconcile_orphan(struct reconcile_comparison *comparison,
+                             const struct catalog_node *node)
 {
-    const struct reconcile_member stranger = {
+    const struct reconcile_member orphan = {
         .id = node->id, .name = node->name, .address = node->address};
     struct catalog_check check;
     enum catalog_member_status status;
@@ -336,7 +336,7 @@ static void reconcile_stranger(struct reconcile_comparison *comparison,
                      : reconcile_missed(comparison, node);
     }
     if (status != 0) {
-        reconcile_member_is(comparison, &stranger, status);
+        reconcile_member_is(comparison, &orphan, status);
     }
 }
 
@@ -373,11 +373,11 @@ static void reconcile_compare_nodes(struct reconcile_comparison *comparison)
 
         if (place == 0 ||
             !slice_equal_nocase(comparison->view->members[place - 1].name, node.name)) {
-            reconcile_stranger(comparison, &node);
+            reconcile_orphan(comparison, &node);
         }
     }
     catalog_scan_end(&scan);
-    reconcile_strangers_turn(comparison->view->strangers);
+    reconcile_orphans_turn(comparison->view->orphans);
 }
 
 bool reconcile_compare(struct store_txn *txn, const struct reconcile_view *view,

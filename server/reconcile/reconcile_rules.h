@@ -60,11 +60,11 @@ struct reconcile_member {
 
 /* Nodes of the catalog that had a member which nobody knows now, and since when. Zero to begin
  * with, and again for a new leader. */
-struct reconcile_strangers {
+struct reconcile_orphans {
     struct buffer known;
     struct buffer next;
 };
-void reconcile_strangers_deinit(struct reconcile_strangers *strangers);
+void reconcile_orphans_deinit(struct reconcile_orphans *orphans);
 
 struct reconcile_view {
     const char *datacenter;
@@ -73,7 +73,7 @@ struct reconcile_view {
     size_t member_count;
     const struct slice *server_ids; /* text; of the Raft configuration */
     size_t server_count;
-    struct reconcile_strangers *strangers;
+    struct reconcile_orphans *orphans;
     uint64_t session_check_grace_ms;
 };
 

@@ -80,8 +80,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (size < 3) {
         return 0;
     }
-    const bool keyed = data[0] & 1, stranger = data[0] & 2;
-    const struct tls_keys ours = {secrets[0], fuzz_key}, theirs = {secrets[stranger], fuzz_key};
+    const bool keyed = data[0] & 1, untrusted = data[0] & 2;
+    const struct tls_keys ours = {secrets[0], fuzz_key}, theirs = {secrets[untrusted], fuzz_key};
     struct damage damage = {.at = data[1] % 8U * 256U + data[2],
                             .bytes = slice_from((const char *)data + 3, size - 3)};
     struct tls *sides[2] = {keyed ? tls_keyed_new(bare, &theirs, true)
@@ -94,7 +94,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     }
     const bool believed = fuzz_talk(sides, &ours, keyed, &damage);
 
-    assert(stranger ? !believed : believed || size > 3);
+    assert(untrusted ? !believed : believed || size > 3);
     tls_free(sides[0]);
     tls_free(sides[1]);
     return 0;

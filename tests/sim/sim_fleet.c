@@ -68,7 +68,7 @@ struct fleet {
     struct fleet_machine machines[FLEET_MACHINES];
     struct fleet_member members[4 * FLEET_MACHINES]; /* the leader's view */
     size_t member_count;
-    struct reconcile_strangers strangers;
+    struct reconcile_orphans orphans;
     uint64_t session_check_grace_ms;
     struct buffer backup; /* records of the last backup */
     struct restore_sum backup_sum;
@@ -387,7 +387,7 @@ static void fleet_reconcile(struct fleet *fleet)
         .now_ms = fleet->sim.now_ms,
         .members = members,
         .member_count = fleet->member_count,
-        .strangers = &fleet->strangers,
+        .orphans = &fleet->orphans,
         .session_check_grace_ms = fleet->session_check_grace_ms,
     };
     struct buffer commands = {0};
@@ -430,7 +430,7 @@ static void fleet_elect(struct fleet *fleet)
         }
     }
     fleet->leader_since_ms = fleet->sim.now_ms;
-    reconcile_strangers_deinit(&fleet->strangers);
+    reconcile_orphans_deinit(&fleet->orphans);
     /* The new leader has just started and knows no members yet. */
     if (sim_chance(&fleet->sim, 3000)) {
         fleet->member_count = 0;
@@ -760,5 +760,5 @@ void sim_fleet(const struct sim_options *options, struct sim_stats *stats)
     }
     stats->sim_ms += fleet.sim.now_ms;
     buffer_deinit(&fleet.backup);
-    reconcile_strangers_deinit(&fleet.strangers);
+    reconcile_orphans_deinit(&fleet.orphans);
 }

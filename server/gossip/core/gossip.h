@@ -104,7 +104,7 @@ struct gossip_callbacks {
     void (*tell)(void *context, const struct gossip_event *event);
     /* Why whoever says that it is alive is none of this pool (valid until the next call); NULL: it
      * is. May be NULL. */
-    const char *(*refuse)(void *context, const struct gossip_member *stranger);
+    const char *(*refuse)(void *context, const struct gossip_member *newcomer);
 };
 
 /* Consul's gossip_lan: the same in all members. */

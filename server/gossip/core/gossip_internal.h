@@ -207,7 +207,7 @@ struct gossip {
     uint32_t syncs;
     uint64_t synced_us; /* when this member last asked another one for all it knows */
     uint32_t came;      /* members that have joined since */
-    uint32_t strangers; /* unknown suspects in what another one tells */
+    uint32_t newcomers; /* unknown suspects in what another one tells */
 
     struct gossip_coordinate coordinate;
     double adjustments[20];

@@ -93,20 +93,20 @@ static void refute(struct gossip *gossip, uint32_t claimed)
 /* --- alive --- */
 
 /* Why a member with these tags does not belong here; NULL: it does (Consul's merge delegate). */
-static const char *tags_refusal(const struct gossip *gossip, const struct gossip_member *stranger)
+static const char *tags_refusal(const struct gossip *gossip, const struct gossip_member *newcomer)
 {
     const struct gossip_member *self = &gossip->self->shown;
 
-    if (!slice_equal(gossip_tag(stranger, "dc"), gossip_tag(self, "dc"))) {
+    if (!slice_equal(gossip_tag(newcomer, "dc"), gossip_tag(self, "dc"))) {
         return "it is in another datacenter";
     }
-    if (!slice_equal(gossip_tag(stranger, "segment"), gossip_tag(self, "segment"))) {
+    if (!slice_equal(gossip_tag(newcomer, "segment"), gossip_tag(self, "segment"))) {
         return "it is in another network segment";
     }
-    const struct slice id = gossip_tag(stranger, "id");
+    const struct slice id = gossip_tag(newcomer, "id");
     if (id.size > 0 && slice_equal(id, gossip_tag(self, "id")) &&
-        !slice_equal(stranger->name, self->name) &&
-        !gossip_address_equal(&stranger->address, &self->address)) { /* Else it is its old name. */
+        !slice_equal(newcomer->name, self->name) &&
+        !gossip_address_equal(&newcomer->address, &self->address)) { /* Else it is its old name. */
         return "it has this member's node id: it is what this node was before, or a copy of its "
                "data folder";
     }

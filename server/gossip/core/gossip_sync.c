@@ -13,7 +13,7 @@ enum {
     MISSED_MS = 4000,      /* in which news of a new member comes, if it does */
     SYNC_SCALE_NODES = 32, /* from here on each doubling of the pool adds one interval */
     SEALED_HEAD_BYTES = 5,
-    STRANGERS_MAX = 64, /* suspects that are asked because of one push/pull: it may be forged */
+    NEWCOMERS_MAX = 64, /* suspects that are asked because of one push/pull: it may be forged */
     INFLATED_STREAM_BYTES_MAX = 40 * 1024 * 1024, /* as later versions of memberlist */
 };
 
@@ -192,7 +192,7 @@ static void sync_merge_node(struct gossip *gossip, struct message *node)
     } else if (gossip_find(gossip, node->name) != NULL) {
         /* Nobody is buried on hearsay: the other may be the one that was cut off. */
         gossip_hear_suspect(gossip, node);
-    } else if (node->state == STATE_SUSPECT && gossip->strangers++ < STRANGERS_MAX &&
+    } else if (node->state == STATE_SUSPECT && gossip->newcomers++ < NEWCOMERS_MAX &&
                gossip_address_from(node->addr, node->port, &address)) {
         gossip_ask(gossip, node, &address, ++gossip->number);
     }
@@ -210,7 +210,7 @@ static const char *sync_read(struct gossip *gossip, struct slice sync, bool merg
         return unreadable;
     }
     gossip->newcomer = merge && gossip->alive_count == 1;
-    gossip->strangers = 0;
+    gossip->newcomers = 0;
     for (uint32_t i = 0; i < head.nodes && message_read(&reader, &node); i++) {
         node.node = node.name;
         if (merge) {

@@ -188,7 +188,7 @@ static void test_quorum_value_is_what_a_majority_reaches(void **state)
 
 /* Random, often nearly plausible, messages: refused or carried out, but no assertion trips and the
  * commit index never goes back. */
-static void test_no_bytes_of_a_stranger_trip_an_assertion(void **state)
+static void test_no_bytes_of_an_untrusted_peer_trip_an_assertion(void **state)
 {
     static const uint64_t extremes[] = {0, 1, 2, 3, 4, 5, 6, 7, UINT64_MAX, (uint64_t)1 << 62};
     uint64_t random = 3;
@@ -289,7 +289,7 @@ int main(void)
         cmocka_unit_test(test_persisted_of_a_write_never_given_is_refused),
         cmocka_unit_test(test_contact_and_progress_are_told),
         cmocka_unit_test(test_quorum_value_is_what_a_majority_reaches),
-        cmocka_unit_test(test_no_bytes_of_a_stranger_trip_an_assertion),
+        cmocka_unit_test(test_no_bytes_of_an_untrusted_peer_trip_an_assertion),
         cmocka_unit_test(test_a_term_that_no_cluster_reaches_is_not_believed),
     };
 

@@ -189,14 +189,14 @@ static void what_was_not_asked_is_not_believed(void **state)
     upstream_send(recursors[0], &query, out, size);
     out[5] = 1;
     upstream_send(recursors[0], &query, out, 11); /* no message */
-    const int stranger = bound_open(SOCK_DGRAM, 0, text);
+    const int untrusted = bound_open(SOCK_DGRAM, 0, text);
 
-    upstream_send(stranger, &query, out, size); /* another address */
+    upstream_send(untrusted, &query, out, size); /* another address */
     assert_true(is_silent(fd));
     out[13] = 'W'; /* Case makes no other name. */
     upstream_send(recursors[0], &query, out, size);
     expect(fd, "NOERROR rd ra|an Www.example.org 300 A 192.0.2.10");
-    (void)close(stranger);
+    (void)close(untrusted);
 }
 
 static void more_than_the_client_takes_is_cut_to_the_question(void **state)

@@ -373,17 +373,17 @@ static bool is_closed(int fd)
     return recv(fd, &byte, 1, MSG_DONTWAIT) != -1 || errno != EAGAIN;
 }
 
-static void test_port_closes_on_strangers_and_crowds(void **state)
+static void test_port_closes_on_untrusted_peers_and_crowds(void **state)
 {
     struct fixture *fixture = fixture_open("Adc1.");
     int silent[PORT_SILENT_MAX + 1];
 
     (void)state;
-    const int stranger = connect_to(fixture->port);
+    const int untrusted = connect_to(fixture->port);
 
-    assert_int_equal(send(stranger, "G", 1, 0), 1);
-    loop_until(&fixture->loop, is_closed(stranger));
-    assert_int_equal(close(stranger), 0);
+    assert_int_equal(send(untrusted, "G", 1, 0), 1);
+    loop_until(&fixture->loop, is_closed(untrusted));
+    assert_int_equal(close(untrusted), 0);
 
     port_limit(fixture->port, 2); /* The fixture's own is the first. */
     const int second = connect_to(fixture->port);
@@ -418,7 +418,7 @@ int main(void)
         cmocka_unit_test(test_refused_hello_is_explained),
         cmocka_unit_test(test_silent_peer_is_left),
         cmocka_unit_test(test_connection_that_cannot_be_made),
-        cmocka_unit_test(test_port_closes_on_strangers_and_crowds),
+        cmocka_unit_test(test_port_closes_on_untrusted_peers_and_crowds),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -270,8 +270,8 @@ static void on_difference(void *context, enum catalog_member_status status, stru
 }
 
 /* The leader knows node1 alone; the configuration may have `server`, too. */
-static void compare_at(struct fixture *fixture, uint64_t now_ms,
-                       struct reconcile_strangers *strangers, struct slice server)
+static void compare_at(struct fixture *fixture, uint64_t now_ms, struct reconcile_orphans *orphans,
+                       struct slice server)
 {
     char id[UUID_TEXT_BYTES + 1];
 
@@ -288,7 +288,7 @@ static void compare_at(struct fixture *fixture, uint64_t now_ms,
                                         .member_count = 1,
                                         .server_ids = &server,
                                         .server_count = 1,
-                                        .strangers = strangers};
+                                        .orphans = orphans};
     const struct reconcile_findings findings = {.context = &commands, .say = on_difference};
     struct store_txn txn;
 
@@ -310,34 +310,34 @@ static void compare_at(struct fixture *fixture, uint64_t now_ms,
 static void a_node_stays_while_its_member_may_yet_be_heard(void **state)
 {
     struct fixture *fixture = *state;
-    struct reconcile_strangers strangers = {0};
+    struct reconcile_orphans orphans = {0};
 
     look_at_servers(fixture);
-    compare_at(fixture, 5 * MINUTE, &strangers, SLICE_EMPTY);
-    compare_at(fixture, 5 * MINUTE + 29 * S, &strangers, SLICE_EMPTY);
+    compare_at(fixture, 5 * MINUTE, &orphans, SLICE_EMPTY);
+    compare_at(fixture, 5 * MINUTE + 29 * S, &orphans, SLICE_EMPTY);
     assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
-    compare_at(fixture, 5 * MINUTE + 30 * S, &strangers, SLICE_EMPTY);
+    compare_at(fixture, 5 * MINUTE + 30 * S, &orphans, SLICE_EMPTY);
     assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
-    compare_at(fixture, 64 * MINUTE, &strangers, SLICE_EMPTY);
+    compare_at(fixture, 64 * MINUTE, &orphans, SLICE_EMPTY);
     assert_string_equal(service_says(fixture, "node2"), "consul consul  8300");
-    compare_at(fixture, 65 * MINUTE, &strangers, SLICE_EMPTY);
+    compare_at(fixture, 65 * MINUTE, &orphans, SLICE_EMPTY);
     assert_string_equal(service_says(fixture, "node2"), "");
     assert_string_equal(service_says(fixture, "node1"), "consul consul  8300");
-    reconcile_strangers_deinit(&strangers);
+    reconcile_orphans_deinit(&orphans);
 }
 
 static void a_server_of_the_configuration_never_goes(void **state)
 {
     struct fixture *fixture = *state;
-    struct reconcile_strangers strangers = {0};
+    struct reconcile_orphans orphans = {0};
     char id[UUID_TEXT_BYTES + 1];
 
     uuid_format(&fixture->membership.members[1].id, id);
     look_at_servers(fixture);
-    compare_at(fixture, 0, &strangers, slice_from_text(id));
-    compare_at(fixture, 600 * MINUTE, &strangers, slice_from_text(id));
+    compare_at(fixture, 0, &orphans, slice_from_text(id));
+    compare_at(fixture, 600 * MINUTE, &orphans, slice_from_text(id));
     assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
-    reconcile_strangers_deinit(&strangers);
+    reconcile_orphans_deinit(&orphans);
 }
 
 static void unknown_members_are_looked_for_at_their_address(void **state)

@@ -294,7 +294,7 @@ static void target_gets_no_id(struct cluster *cluster)
     cluster->servers[cluster->target].replica->cluster_term = UINT64_MAX;
 }
 
-static void check_strangers(struct cluster *cluster)
+static void check_newcomers(struct cluster *cluster)
 {
     raft_id ids[RAFT_SERVERS_MAX];
 
@@ -321,7 +321,7 @@ static void a_server_of_another_cluster_is_not_added(void **state)
     target_gets_no_id(cluster);
     cluster_wait(cluster, two_clusters_have_met);
     cluster_run(cluster, 5000); /* Longer than it is given. */
-    check_strangers(cluster);
+    check_newcomers(cluster);
 
     /* It is started again with what it has, as one that joins. */
     cluster_stop(cluster, cluster->target);
@@ -330,7 +330,7 @@ static void a_server_of_another_cluster_is_not_added(void **state)
     target_gets_no_id(cluster);
     cluster_wait(cluster, two_clusters_have_met);
     cluster_run(cluster, 5000);
-    check_strangers(cluster);
+    check_newcomers(cluster);
 
     /* What the leader's complaint says to do. */
     cluster_stop(cluster, cluster->target);

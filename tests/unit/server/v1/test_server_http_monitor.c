@@ -180,7 +180,7 @@ static void the_log_of_a_server_without_token_is_nobodys(void **state)
     fixture->config.acl.enabled = false;
 }
 
-static void what_a_stranger_wrote_stays_within_its_line(void **state)
+static void what_an_untrusted_peer_wrote_stays_within_its_line(void **state)
 {
     struct http_fixture *fixture = *state;
     struct client client;
@@ -424,7 +424,7 @@ int main(void)
         TEST(who_has_ended_its_side_does_not_follow),
         TEST(each_status_has_its_reason),
         TEST(the_log_of_a_server_without_token_is_nobodys),
-        TEST(what_a_stranger_wrote_stays_within_its_line),
+        TEST(what_an_untrusted_peer_wrote_stays_within_its_line),
         TEST(in_json_fields_are_members_and_all_else_is_the_message),
         TEST(each_interval_is_a_line_of_json),
         TEST(who_does_not_read_the_metrics_is_cut_off_and_others_get_all_of_them),

@@ -370,7 +370,7 @@ static void test_new_members_come_at_a_bounded_rate(void **state)
 }
 
 /* Each of them once a minute, however often they speak. */
-static void test_refused_strangers_are_told_of_once(void **state)
+static void test_refused_newcomers_are_told_of_once(void **state)
 {
     struct story story;
 
@@ -865,7 +865,7 @@ int main(void)
         cmocka_unit_test(test_a_ping_of_the_dead_is_answered_with_what_is_said),
         cmocka_unit_test(test_one_forged_packet_does_no_lasting_harm),
         cmocka_unit_test(test_new_members_come_at_a_bounded_rate),
-        cmocka_unit_test(test_refused_strangers_are_told_of_once),
+        cmocka_unit_test(test_refused_newcomers_are_told_of_once),
         cmocka_unit_test(test_who_does_not_belong_here_is_refused),
         cmocka_unit_test(test_a_silent_member_is_suspected_then_dead),
         cmocka_unit_test(test_who_stood_still_reports_nobody),

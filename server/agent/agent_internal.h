@@ -174,14 +174,14 @@ uint64_t agent_random(uint64_t bound);
 /* --- agent_rights.c. Each agent_vet_ returns AGENT_OK, or an agent_error with Consul's text --- */
 
 /* Whether the client may write the service of this name; with an empty one, our node. */
-int agent_vet_name(const struct agent *agent, const struct agent_client *client,
-                   struct slice service, struct errmsg *err);
+int agent_authorize_name(const struct agent *agent, const struct agent_client *client,
+                         struct slice service, struct errmsg *err);
 /* Whether the client may change what has this id. With ACLs on, an id that nothing has is an error.
  */
-int agent_vet_service(const struct agent *agent, const struct agent_client *client, struct slice id,
-                      struct errmsg *err);
-int agent_vet_check(const struct agent *agent, const struct agent_client *client, struct slice id,
-                    struct errmsg *err);
+int agent_authorize_service(const struct agent *agent, const struct agent_client *client,
+                            struct slice id, struct errmsg *err);
+int agent_authorize_check(const struct agent *agent, const struct agent_client *client,
+                          struct slice id, struct errmsg *err);
 /* The token to keep with a definition: the client's; without a client its own. Borrowed from
  * either. */
 struct slice agent_token_given(const struct agent_client *client, const json_t *definition);

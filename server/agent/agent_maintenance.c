@@ -54,10 +54,10 @@ int agent_service_maintenance(struct agent *agent, const struct agent_client *cl
 {
     struct buffer id = {0};
     const struct agent_service *service = agent_service_find(agent, service_id);
-    const int vetted = agent_vet_service(agent, client, service_id, err);
+    const int authorization = agent_authorize_service(agent, client, service_id, err);
 
-    if (vetted != AGENT_OK) {
-        return vetted;
+    if (authorization != AGENT_OK) {
+        return authorization;
     }
     if (service == NULL) {
         return agent_refuse(err, AGENT_ENOTFOUND, "No service registered with ID", service_id, "");

@@ -176,7 +176,7 @@ static void agent_service_next_check_id(struct agent_service_input *input, struc
     }
 }
 
-static int agent_service_vet_check(void *context, const json_t *json)
+static int agent_service_authorize_check(void *context, const json_t *json)
 {
     struct agent_service_input *input = context;
     struct agent_check_definition check;
@@ -188,26 +188,26 @@ static int agent_service_vet_check(void *context, const json_t *json)
         rc = id.failed ? agent_no_memory(input->err) : AGENT_OK;
     }
     if (rc == AGENT_OK && agent_check_find(input->agent, buffer_slice(&id)) != NULL) {
-        rc = agent_vet_check(input->agent, input->client, buffer_slice(&id), input->err);
+        rc = agent_authorize_check(input->agent, input->client, buffer_slice(&id), input->err);
     }
     buffer_deinit(&id);
     return rc;
 }
 
 /* The client needs the right for the service, and for each service and check whose id it takes. */
-static int agent_service_vet(struct agent_service_input *input)
+static int agent_service_authorize(struct agent_service_input *input)
 {
-    int rc = agent_vet_name(input->agent, input->client, input->spec.common.name, input->err);
+    int rc = agent_authorize_name(input->agent, input->client, input->spec.common.name, input->err);
 
     if (rc == AGENT_OK && agent_service_find(input->agent, input->id) != NULL &&
-        agent_vet_service(input->agent, input->client, input->id, input->err) != AGENT_OK) {
+        agent_authorize_service(input->agent, input->client, input->id, input->err) != AGENT_OK) {
         /* As Consul, it does not tell the name of what has the id. */
         rc = errmsg_set(input->err, AGENT_EDENIED,
                         "Permission denied: Missing service:write on %.*s",
                         (int)input->spec.common.name.size, input->spec.common.name.data);
     }
     if (rc == AGENT_OK) {
-        rc = agent_definition_visit_checks(&input->spec, agent_service_vet_check, input);
+        rc = agent_definition_visit_checks(&input->spec, agent_service_authorize_check, input);
     }
     input->check_position = 0;
     return rc;
@@ -351,7 +351,7 @@ int agent_service_add(struct agent_service_input *input, const json_t *json,
                           "too many services on this agent (limit: %d)", AGENT_SERVICES_MAX);
     }
     input->token = agent_token_given(input->client, json);
-    rc = agent_service_vet(input);
+    rc = agent_service_authorize(input);
     if (rc == AGENT_OK) {
         rc = agent_service_store(input, json);
     }
@@ -385,10 +385,10 @@ int agent_service_register(struct agent *agent, const struct agent_client *clien
 int agent_service_deregister(struct agent *agent, const struct agent_client *client,
                              struct slice id, struct errmsg *err)
 {
-    const int vetted = agent_vet_service(agent, client, id, err);
+    const int authorization = agent_authorize_service(agent, client, id, err);
 
-    if (vetted != AGENT_OK) {
-        return vetted;
+    if (authorization != AGENT_OK) {
+        return authorization;
     }
     if (id.size == 0) {
         return errmsg_set(err, AGENT_EINTERNAL, "ServiceID missing");
@@ -444,10 +444,10 @@ int agent_check_add_json(struct agent *agent, const struct agent_client *client,
         .from_config = from_config,
         .keep = keep,
     };
-    rc = check.service_id.size > 0 ? agent_vet_service(agent, client, check.service_id, err)
-                                   : agent_vet_name(agent, client, SLICE_EMPTY, err);
+    rc = check.service_id.size > 0 ? agent_authorize_service(agent, client, check.service_id, err)
+                                   : agent_authorize_name(agent, client, SLICE_EMPTY, err);
     if (rc == AGENT_OK && agent_check_find(agent, input.id) != NULL) {
-        rc = agent_vet_check(agent, client, input.id, err);
+        rc = agent_authorize_check(agent, client, input.id, err);
     }
     return rc != AGENT_OK ? rc : agent_check_add(agent, &input, err);
 }
@@ -474,10 +474,10 @@ int agent_check_register(struct agent *agent, const struct agent_client *client,
 int agent_check_deregister(struct agent *agent, const struct agent_client *client, struct slice id,
                            struct errmsg *err)
 {
-    const int vetted = agent_vet_check(agent, client, id, err);
+    const int authorization = agent_authorize_check(agent, client, id, err);
 
-    if (vetted != AGENT_OK) {
-        return vetted;
+    if (authorization != AGENT_OK) {
+        return authorization;
     }
     if (id.size == 0) {
         return errmsg_set(err, AGENT_EINTERNAL, "CheckID missing");
@@ -495,10 +495,10 @@ int agent_check_update_ttl(struct agent *agent, const struct agent_client *clien
                            struct errmsg *err)
 {
     struct agent_check *check = agent_check_find(agent, check_id);
-    const int vetted = agent_vet_check(agent, client, check_id, err);
+    const int authorization = agent_authorize_check(agent, client, check_id, err);
 
-    if (vetted != AGENT_OK) {
-        return vetted;
+    if (authorization != AGENT_OK) {
+        return authorization;
     }
     if (check == NULL || check->type != AGENT_CHECK_TTL) {
         return agent_refuse(err, AGENT_EINTERNAL, "CheckID", check_id,

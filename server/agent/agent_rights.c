@@ -8,8 +8,8 @@ static bool client_may_all(const struct agent_client *client)
     return client == NULL || client->caller->unrestricted;
 }
 
-int agent_vet_name(const struct agent *agent, const struct agent_client *client,
-                   struct slice service, struct errmsg *err)
+int agent_authorize_name(const struct agent *agent, const struct agent_client *client,
+                         struct slice service, struct errmsg *err)
 {
     const enum caller_resource resource = service.size > 0 ? RESOURCE_SERVICE : RESOURCE_NODE;
     const struct slice name =
@@ -22,13 +22,13 @@ int agent_vet_name(const struct agent *agent, const struct agent_client *client,
                       caller_resource_names[resource], (int)name.size, name.data);
 }
 
-int agent_vet_service(const struct agent *agent, const struct agent_client *client, struct slice id,
-                      struct errmsg *err)
+int agent_authorize_service(const struct agent *agent, const struct agent_client *client,
+                            struct slice id, struct errmsg *err)
 {
     const struct agent_service *service = agent_service_find(agent, id);
 
     if (service != NULL) {
-        return agent_vet_name(agent, client, service->record.name, err);
+        return agent_authorize_name(agent, client, service->record.name, err);
     }
     return client_may_all(client)
                ? AGENT_OK
@@ -36,8 +36,8 @@ int agent_vet_service(const struct agent *agent, const struct agent_client *clie
                             id.data);
 }
 
-int agent_vet_check(const struct agent *agent, const struct agent_client *client, struct slice id,
-                    struct errmsg *err)
+int agent_authorize_check(const struct agent *agent, const struct agent_client *client,
+                          struct slice id, struct errmsg *err)
 {
     const struct agent_check *check = agent_check_find(agent, id);
 
@@ -46,8 +46,8 @@ int agent_vet_check(const struct agent *agent, const struct agent_client *client
                                       : agent_refuse(err, AGENT_EINTERNAL, "Unknown check", id, "");
     }
     return check->spec.service_id.size > 0
-               ? agent_vet_service(agent, client, check->spec.service_id, err)
-               : agent_vet_name(agent, client, SLICE_EMPTY, err);
+               ? agent_authorize_service(agent, client, check->spec.service_id, err)
+               : agent_authorize_name(agent, client, SLICE_EMPTY, err);
 }
 
 struct slice agent_token_given(const struct agent_client *client, const json_t *definition)

@@ -420,8 +420,8 @@ struct buffer *http_command(struct http_request *request);
 /* Who has sent the request, as evidence for the journal. It borrows from the request, and from the
  * server until the next call. */
 struct journal_entry http_evidence(const struct http_request *request);
-/* command_vet for the request's caller. False: it has answered. */
-bool http_write_vet(struct http_request *request, struct slice command);
+/* command_authorize for the request's caller. False: it has answered. */
+bool http_write_authorize(struct http_request *request, struct slice command);
 /* Vets and proposes the command; `done` is called on the loop with the result, or not at all: a
  * failure (no leader, refused) has been answered with Consul's 500 by then. NULL `done` answers
  * `true` or `false` from result->ok. */

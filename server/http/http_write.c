@@ -73,7 +73,7 @@ struct journal_entry http_evidence(const struct http_request *request)
         }};
 }
 
-bool http_write_vet(struct http_request *request, struct slice command)
+bool http_write_authorize(struct http_request *request, struct slice command)
 {
     struct http_server *http = request->conn->http;
     struct errmsg err;
@@ -84,7 +84,7 @@ bool http_write_vet(struct http_request *request, struct slice command)
     int rc = http_read_txn(http);
 
     if (rc == STORE_OK) {
-        rc = command_vet(&http->txn, &request->caller, command, &err);
+        rc = command_authorize(&http->txn, &request->caller, command, &err);
         store_read_reset(&http->txn);
     }
     /* A client agent would take a 500 for a failure, and try again. */
@@ -100,7 +100,7 @@ void http_write_start(struct http_request *request, struct slice command,
                       void (*done)(struct http_request *request,
                                    const struct command_result *result))
 {
-    if (!http_write_vet(request, command)) {
+    if (!http_write_authorize(request, command)) {
         return;
     }
     metrics_count(request->conn->http->options.metrics, METRIC_RPC_REQUEST, 1);

@@ -152,7 +152,7 @@ static void server_agent_send(const struct server_agent *way, struct slice token
     if (rc == STORE_OK) {
         struct rights *rights = server_acl_resolve(way->config, &txn, token, &caller);
 
-        rc = command_vet(&txn, &caller, command, &result.error);
+        rc = command_authorize(&txn, &caller, command, &result.error);
         free(rights);
         store_read_end(&txn);
     }

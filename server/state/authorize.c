@@ -46,9 +46,9 @@ static bool may_set_service(const struct caller *caller, struct store_txn *txn, 
 }
 
 /* `along`: the service that is registered with the check, or NULL. */
-static int vet_check(const struct caller *caller, struct store_txn *txn, struct slice node,
-                     const struct catalog_check *check, const struct catalog_service *along,
-                     struct errmsg *err)
+static int authorize_check(const struct caller *caller, struct store_txn *txn, struct slice node,
+                           const struct catalog_check *check, const struct catalog_service *along,
+                           struct errmsg *err)
 {
     const struct slice id = check->id.size > 0 ? check->id : check->name;
     struct catalog_service service;
@@ -89,8 +89,8 @@ static bool registration_changes_node(struct store_txn *txn,
               slice_equal(node->meta.packed, stored.meta.packed)));
 }
 
-int caller_vet_register(const struct caller *caller, struct store_txn *txn,
-                        const struct catalog_registration *registration, struct errmsg *err)
+int caller_authorize_register(const struct caller *caller, struct store_txn *txn,
+                              const struct catalog_registration *registration, struct errmsg *err)
 {
     const struct catalog_service *service =
         registration->has_service ? &registration->service : NULL;
@@ -106,14 +106,15 @@ int caller_vet_register(const struct caller *caller, struct store_txn *txn,
     }
     for (uint32_t i = 0; rc == 0 && i < registration->check_count; i++) {
         rc = catalog_check_decode(reader_string(&it), &check)
-                 ? vet_check(caller, txn, node, &check, service, err)
+                 ? authorize_check(caller, txn, node, &check, service, err)
                  : CALLER_EDENIED;
     }
     return rc;
 }
 
-int caller_vet_deregister(const struct caller *caller, struct store_txn *txn, struct slice node,
-                          struct slice service_id, struct slice check_id, struct errmsg *err)
+int caller_authorize_deregister(const struct caller *caller, struct store_txn *txn,
+                                struct slice node, struct slice service_id, struct slice check_id,
+                                struct errmsg *err)
 {
     struct catalog_service service;
     struct catalog_check check;
@@ -161,7 +162,7 @@ static bool may_run_op(const struct caller *caller, struct store_txn *txn, const
     case TXN_SERVICE:
         return may_set_service(caller, txn, op->service.node, &op->service);
     case TXN_CHECK:
-        rc = vet_check(caller, txn, op->check.node, &op->check, NULL, &ignored);
+        rc = authorize_check(caller, txn, op->check.node, &op->check, NULL, &ignored);
         /* An earlier operation may bring the service; that one is judged for itself. */
         return rc == 0 ||
                (rc == CALLER_EMISSING && may_write_service(caller, op->check.service_name));
@@ -169,8 +170,8 @@ static bool may_run_op(const struct caller *caller, struct store_txn *txn, const
     return false;
 }
 
-bool caller_vet_txn(const struct caller *caller, struct store_txn *txn, struct slice ops,
-                    struct buffer *answer)
+bool caller_authorize_txn(const struct caller *caller, struct store_txn *txn, struct slice ops,
+                          struct buffer *answer)
 {
     struct reader it = reader_from(ops);
     struct txn_op op;

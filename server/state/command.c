@@ -9,8 +9,8 @@
 
 /* --- who may --- */
 
-static bool vet_session_destroy(struct store_txn *txn, const struct caller *caller,
-                                const struct uuid *id)
+static bool authorize_session_destroy(struct store_txn *txn, const struct caller *caller,
+                                      const struct uuid *id)
 {
     struct session session;
     const int rc = session_get(txn, id, &session);
@@ -19,19 +19,19 @@ static bool vet_session_destroy(struct store_txn *txn, const struct caller *call
            (rc == STORE_OK && caller_may(caller, RESOURCE_SESSION, session.node, ACCESS_WRITE));
 }
 
-static int vet_command(struct store_txn *txn, const struct caller *caller,
-                       const struct command *command, struct errmsg *err)
+static int authorize_command(struct store_txn *txn, const struct caller *caller,
+                             const struct command *command, struct errmsg *err)
 {
     struct buffer refusals = {0};
     bool may = false;
 
     switch (command->type) {
     case COMMAND_REGISTER:
-        return caller_vet_register(caller, txn, &command->registration, err);
+        return caller_authorize_register(caller, txn, &command->registration, err);
     case COMMAND_DEREGISTER:
-        return caller_vet_deregister(caller, txn, command->deregister.node,
-                                     command->deregister.service_id, command->deregister.check_id,
-                                     err);
+        return caller_authorize_deregister(caller, txn, command->deregister.node,
+                                           command->deregister.service_id,
+                                           command->deregister.check_id, err);
     case COMMAND_KV:
         may = caller_may(caller, RESOURCE_KEY, command->kv.key,
                          command->kv.verb == COMMAND_KV_DELETE_PREFIX ? ACCESS_WRITE_TREE
@@ -41,10 +41,10 @@ static int vet_command(struct store_txn *txn, const struct caller *caller,
         may = caller_may(caller, RESOURCE_SESSION, command->create.node, ACCESS_WRITE);
         break;
     case COMMAND_SESSION_DESTROY:
-        may = vet_session_destroy(txn, caller, &command->destroy.id);
+        may = authorize_session_destroy(txn, caller, &command->destroy.id);
         break;
     case COMMAND_TXN:
-        may = caller_vet_txn(caller, txn, command->txn_ops, &refusals);
+        may = caller_authorize_txn(caller, txn, command->txn_ops, &refusals);
         buffer_deinit(&refusals);
         break;
     case COMMAND_AUTOPILOT:
@@ -65,8 +65,8 @@ static int vet_command(struct store_txn *txn, const struct caller *caller,
     return may ? 0 : CALLER_EDENIED;
 }
 
-int command_vet(struct store_txn *txn, const struct caller *caller, struct slice bytes,
-                struct errmsg *err)
+int command_authorize(struct store_txn *txn, const struct caller *caller, struct slice bytes,
+                      struct errmsg *err)
 {
     struct command command;
 
@@ -76,7 +76,7 @@ int command_vet(struct store_txn *txn, const struct caller *caller, struct slice
         return 0;
     }
     const int rc =
-        caller->rights == NULL ? CALLER_EDENIED : vet_command(txn, caller, &command, err);
+        caller->rights == NULL ? CALLER_EDENIED : authorize_command(txn, caller, &command, err);
 
     return rc == CALLER_EDENIED ? errmsg_set(err, rc, "%s", caller_refusal(caller)) : rc;
 }

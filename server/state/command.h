@@ -136,8 +136,8 @@ bool command_grows(struct slice command);
 
 /* Whether the caller may propose this command, as the state in `txn` is. Every write of a client
  * passes here. Returns 0, or a caller_error with Consul's text in `err`. */
-int command_vet(struct store_txn *txn, const struct caller *caller, struct slice bytes,
-                struct errmsg *err);
+int command_authorize(struct store_txn *txn, const struct caller *caller, struct slice bytes,
+                      struct errmsg *err);
 
 /* Whether applying the command takes as long as the state is large: not on the loop, then, and in a
  * transaction of its own. Afterwards everybody who waits for anything must be woken. */

@@ -437,7 +437,7 @@ static void internal_catalog(struct http_request *request)
         http_reply_error(request, 400, "the body is not a catalog command");
         return;
     }
-    if (http_write_vet(request, request->body)) {
+    if (http_write_authorize(request, request->body)) {
         const struct journal_entry evidence = http_evidence(request);
 
         http_request_hold(request);

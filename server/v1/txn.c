@@ -467,7 +467,7 @@ static int txn_run_read(struct http_request *request, struct store_txn *txn,
     struct buffer none = {0};
     bool ok;
     const uint64_t start_ns = uv_hrtime();
-    const int rc = caller_vet_txn(&request->caller, txn, buffer_slice(ops), &answer)
+    const int rc = caller_authorize_txn(&request->caller, txn, buffer_slice(ops), &answer)
                        ? txn_run(txn, 0, never, buffer_slice(ops), &none, &answer, &ok)
                        : STORE_OK;
 
@@ -513,7 +513,7 @@ static bool txn_check_caller(struct http_request *request, struct slice ops)
 
     if (!request->caller.unrestricted &&
         store_read_begin(v1_of(request)->store, &txn) == STORE_OK) {
-        may = caller_vet_txn(&request->caller, &txn, ops, &answer);
+        may = caller_authorize_txn(&request->caller, &txn, ops, &answer);
         store_read_end(&txn);
     }
     if (!may) {

@@ -33,7 +33,7 @@ struct migration {
     struct cli_call old; /* copy of the invocation with -http-addr set to the Consul server */
     const struct cli_call *ours;
     json_t *old_self, *our_self;
-    json_t *rivals; /* maps the name of each Consul server to its Serf status */
+    json_t *consul_servers; /* maps the name of each Consul server to its Serf status */
     uint64_t began_ms;
     uint64_t index; /* Raft index of the most recent copy */
     bool frozen;    /* Consul has stopped accepting writes. */
@@ -95,7 +95,7 @@ static void check_members(struct migration *migration, const json_t *members)
         if (at(member, "Tags.cluster") != NULL) {
             ours += status == SERF_ALIVE;
         } else if (is(member, "Tags.role", "consul")) {
-            (void)json_object_set_new(migration->rivals, text_at(member, "Name"),
+            (void)json_object_set_new(migration->consul_servers, text_at(member, "Name"),
                                       json_integer(status));
         } else if (status == SERF_ALIVE) {
             agents++;
@@ -124,8 +124,8 @@ static void check_settings(struct migration *migration)
         {at(ours, "Member.Tags.cluster") == NULL,
          "-http-addr must be the address of a Proconsul server"},
         /* This check also prevents overwriting a Proconsul cluster that is already in use. */
-        {json_integer_value(json_object_get(migration->rivals, text_at(old, "Config.NodeName"))) !=
-             SERF_ALIVE,
+        {json_integer_value(json_object_get(migration->consul_servers,
+                                            text_at(old, "Config.NodeName"))) != SERF_ALIVE,
          "-from must be the address of a running Consul server, and the Proconsul servers must "
          "have joined it"},
         {acls != json_is_true(at(ours, "DebugConfig.ACLsEnabled")) ||
@@ -271,7 +271,7 @@ static bool compare_list(struct migration *migration, const char *path, const ch
     for (i = 0; ok && (record = json_array_get(old, i)) != NULL; i++) {
         char *text = essence(record);
 
-        if (json_object_get(migration->rivals, text_at(record, "Node")) != NULL) {
+        if (json_object_get(migration->consul_servers, text_at(record, "Node")) != NULL) {
             say(migration, &migration->losses,
                 "Left out: %s, because it belongs to the Consul server %s, which will be removed",
                 text_at(record, name), text_at(record, "Node"));
@@ -351,7 +351,7 @@ static bool is_ready(struct migration *migration, uint64_t copy_ms)
     const char *name;
     json_t *status;
 
-    json_object_foreach(migration->rivals, name, status)
+    json_object_foreach(migration->consul_servers, name, status)
     {
         if (!is(migration->old_self, "Config.NodeName", name) &&
             json_integer_value(status) != SERF_LEFT) {
@@ -434,7 +434,7 @@ static bool prune(struct migration *migration)
     json_t *status;
     bool ok = true;
 
-    json_object_foreach(migration->rivals, name, status)
+    json_object_foreach(migration->consul_servers, name, status)
     {
         buffer_clear(&path);
         buffer_append_text(&path, "/v1/agent/force-leave/");
@@ -492,13 +492,13 @@ int cli_migrate(const struct cli_call *call)
         return cli_misuse(call, "-from must be the address of a Consul server");
     }
     struct migration migration = {
-        .old = *call, .ours = call, .rivals = json_object(), .began_ms = wall_now_ms()};
+        .old = *call, .ours = call, .consul_servers = json_object(), .began_ms = wall_now_ms()};
 
     migration.old.given[migration.old.given_count++] = (struct cli_given){&address, from};
     const int status = migrate(&migration);
 
     json_decref(migration.old_self);
     json_decref(migration.our_self);
-    json_decref(migration.rivals);
+    json_decref(migration.consul_servers);
     return status;
 }

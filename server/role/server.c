@@ -9,7 +9,7 @@
 #include "server/base/wall.h"
 #include "server/net/port.h"
 
-enum { SERVER_LAMENT_FIRST_MS = 5000, SERVER_LAMENT_MS = 30 * 1000 };
+enum { SERVER_LEADERLESS_LOG_FIRST_MS = 5000, SERVER_LEADERLESS_LOG_MS = 30 * 1000 };
 
 static void server_on_member(void *context)
 {
@@ -17,7 +17,7 @@ static void server_on_member(void *context)
 
     reconcile_soon(&server->reconcile);
     replica_members_changed(server->replica);
-    server->rivals.counted = false;
+    server->consul_servers.counted = false;
 }
 
 static void server_on_leader_changed(void *context)
@@ -241,7 +241,7 @@ static void server_read_metrics(void *context)
     replica_metrics(server->replica);
 }
 
-static void server_lament(const struct server *server)
+static void server_log_leaderless(const struct server *server)
 {
     struct replica_peer peers[RAFT_SERVERS_MAX];
     const size_t count = replica_peers(server->replica, peers, RAFT_SERVERS_MAX);
@@ -278,14 +278,14 @@ static void server_tick(void *context, uint64_t elapsed_ms)
     replica_freshness(server->replica, &freshness);
     if (freshness.known_leader) {
         server->was_led = true;
-        server->leaderless_ms = server->lament_ms = 0;
+        server->leaderless_ms = server->leaderless_log_ms = 0;
         return;
     }
     metrics_count(server->daemon.metrics, METRIC_RAFT_TIME_WITHOUT_LEADER, elapsed_ms);
     server->leaderless_ms += elapsed_ms;
-    if (server->leaderless_ms >= server->lament_ms + SERVER_LAMENT_FIRST_MS) {
-        server->lament_ms = server->leaderless_ms + SERVER_LAMENT_MS;
-        server_lament(server);
+    if (server->leaderless_ms >= server->leaderless_log_ms + SERVER_LEADERLESS_LOG_FIRST_MS) {
+        server->leaderless_log_ms = server->leaderless_ms + SERVER_LEADERLESS_LOG_MS;
+        server_log_leaderless(server);
     }
 }
 

@@ -26,16 +26,16 @@ struct server {
     struct server_dns dns;
     struct server_acl acl;
     struct server_agent agent;
-    uint64_t leaderless_ms; /* for how long it has known no leader */
-    uint64_t lament_ms;     /* at which of that the log says so next */
-    bool leads;             /* it did when leadership last changed */
+    uint64_t leaderless_ms;     /* for how long it has known no leader */
+    uint64_t leaderless_log_ms; /* at which of that the log says so next */
+    bool leads;                 /* it did when leadership last changed */
     struct rpc rpc;
     bool was_led; /* since the start */
     struct {
         bool counted; /* since the members have changed */
         bool any;
         uint64_t gone_ms; /* when the last one left; UINT64_MAX: one has not */
-    } rivals;             /* Consul's own servers among the members */
+    } consul_servers;     /* Consul's own servers among the members */
 };
 
 /* Serves Consul's agents from now on, through the HTTP server. */

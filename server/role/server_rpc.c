@@ -16,12 +16,12 @@ enum {
     RPC_LEADERLESS_MS = 3000, /* longer than an election: another server may know a leader */
 };
 
-static void rpc_count_rivals(struct server *server)
+static void rpc_count_consul_servers(struct server *server)
 {
     const struct membership *membership = server->daemon.membership;
-    const struct member *rival = NULL;
+    const struct member *consul_server = NULL;
 
-    server->rivals.gone_ms = 0;
+    server->consul_servers.gone_ms = 0;
     for (size_t i = 0; i < membership_count(membership); i++) {
         const struct member *member = membership_at(membership, i);
         const uint64_t gone_ms = member->status == MEMBER_LEFT || member->status == MEMBER_LEAVING
@@ -30,21 +30,21 @@ static void rpc_count_rivals(struct server *server)
 
         if (member->server_port == 0 &&
             slice_equal(member_tag(member, "role"), SLICE_LITERAL("consul")) &&
-            gone_ms >= server->rivals.gone_ms) {
-            rival = member;
-            server->rivals.gone_ms = gone_ms;
+            gone_ms >= server->consul_servers.gone_ms) {
+            consul_server = member;
+            server->consul_servers.gone_ms = gone_ms;
         }
     }
-    if (rival != NULL && !server->rivals.any) {
+    if (consul_server != NULL && !server->consul_servers.any) {
         log_write(LOG_WARN, "agent.server",
                   "a server of Consul's is a member, so Consul's agents are not served here: "
                   "name=%s see=docs/how-to/migration.md",
-                  rival->name);
-    } else if (rival == NULL && server->rivals.any) {
+                  consul_server->name);
+    } else if (consul_server == NULL && server->consul_servers.any) {
         log_write(LOG_INFO, "agent.server", "Consul's servers are gone: serving its agents");
     }
-    server->rivals.any = rival != NULL;
-    server->rivals.counted = true;
+    server->consul_servers.any = consul_server != NULL;
+    server->consul_servers.counted = true;
 }
 
 static bool rpc_has_fresh_copy(const struct server *server)
@@ -53,8 +53,8 @@ static bool rpc_has_fresh_copy(const struct server *server)
     struct store_txn txn;
     uint64_t offset = 0;
 
-    if (server->rivals.gone_ms <= now_ms &&
-        duration_since_ms(server->rivals.gone_ms, now_ms) < RPC_HANDOVER_MS &&
+    if (server->consul_servers.gone_ms <= now_ms &&
+        duration_since_ms(server->consul_servers.gone_ms, now_ms) < RPC_HANDOVER_MS &&
         store_read_begin(server->store, &txn) == STORE_OK) {
         (void)restore_index_offset(&txn, &offset); /* It stays 0 then. */
         store_read_end(&txn);
@@ -70,10 +70,10 @@ static enum rpc_service rpc_service(void *context)
     if (server->daemon.stopping) {
         return RPC_SERVES_NO_MORE;
     }
-    if (!server->rivals.counted) {
-        rpc_count_rivals(server);
+    if (!server->consul_servers.counted) {
+        rpc_count_consul_servers(server);
     }
-    if (server->rivals.any) {
+    if (server->consul_servers.any) {
         return rpc_has_fresh_copy(server) ? RPC_SERVES_STALE : RPC_SERVES_NONE;
     }
     replica_freshness(server->replica, &freshness);

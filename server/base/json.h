@@ -21,6 +21,7 @@
 void json_put_string(struct buffer *out, struct slice text);
 /* Appends `bytes` as a quoted base64 string, or null if `bytes` is empty. */
 void json_put_base64(struct buffer *out, struct slice bytes);
+/* Appends an unsigned decimal integer. */
 void json_put_u64(struct buffer *out, uint64_t value);
 /* Appends a signed decimal integer. */
 void json_put_i64(struct buffer *out, int64_t value);
@@ -88,7 +89,6 @@ static inline void json_member_text(struct buffer *out, const char *name, const 
 static inline void json_member_quoted(struct buffer *out, const char *name, uint64_t value)
 {
     json_member_open(out, name, '"');
-    /* Appends an unsigned decimal integer. */
     json_put_u64(out, value);
     buffer_append_char(out, '"');
 }

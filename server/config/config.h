@@ -151,9 +151,8 @@ struct config {
     struct acl_settings acl;              /* Its tokens can change at run time. */
     struct config_tls tls_https, tls_rpc; /* the TLS settings at startup */
     bool tls_for_checks;                  /* enable_agent_tls_for_checks */
-    char *
-        /* server_name: the name that TLS checks expect; NULL means the host in their address */
-        tls_server_name;
+    /* server_name: the name that TLS checks expect; NULL means the host in their address */
+    char *tls_server_name;
     int https_port;                 /* default -1 */
     char *https_address;            /* addresses.https, or NULL to use client_addr */
     uint32_t https_handshake_ms;    /* limits.https_handshake_timeout; default 5 s */

@@ -16,8 +16,11 @@
  * as every other response. */
 #define RPC_IDLE_REQUEST "GET / HTTP/1.1\r\nHost: rpc\r\n"
 
-/* The maximum number of entries in a reply to Intention.Match. */
-enum { RPC_SMALL_BYTES = 16 * 1024, RPC_MATCHES_MAX = 1024, NS_PER_MS = 1000000 };
+enum {
+    RPC_SMALL_BYTES = 16 * 1024, /* Calls up to this size are exempt from RPC_HELD_BYTES_MAX. */
+    RPC_MATCHES_MAX = 1024,      /* maximum entries in a reply to Intention.Match */
+    NS_PER_MS = 1000000
+};
 
 struct call {
     struct buffer in;  /* the bytes of the call received so far */

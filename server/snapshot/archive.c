@@ -32,7 +32,7 @@ enum {
     TAR_TYPE_OFFSET = 156,
     ARCHIVE_PIECE_BYTES = 64 * 1024,
     ARCHIVE_TAIL_BYTES_MAX = 1024 * 1024, /* unpacked bytes allowed after the tar end marker */
-    ARCHIVE_PATH_BYTES_MAX = 4096,
+    ARCHIVE_PATH_BYTES_MAX = 4096,        /* buffer size for the path of a temporary file */
     GZIP_WINDOW_BITS = 15 + 16, /* Adding 16 selects the gzip wrapper instead of zlib's. */
 };
 
@@ -67,7 +67,7 @@ int archive_file_open(const char *folder, int *fd, struct errmsg *err)
 
         return archive_say_full(rc, folder, err);
     }
-    (void)unlink(path); /* If this fails, archive_clean removes it at the next start. */
+    (void)unlink(path); /* If this fails, archive_clean removes the file at the next start. */
     return SNAPSHOT_OK;
 }
 

@@ -16,7 +16,10 @@
 #include "server/v1/agent.h"
 #include "server/v1/v1.h"
 
-enum { HOST_LINE_BYTES_MAX = 512, HOST_LINES_MAX = 256 };
+enum {
+    HOST_LINE_BYTES_MAX = 512, /* buffer size for one line of a /proc or /etc file */
+    HOST_LINES_MAX = 256       /* maximum lines read from such a file */
+};
 
 static void host_put_percent(struct buffer *out, const char *name, uint64_t part, uint64_t whole)
 {

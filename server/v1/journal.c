@@ -1,5 +1,5 @@
-/* Endpoints that Consul does not have: the journal, its explanation, and the servers' vitals
- * (docs/reference/journal.md). */
+/* Implements endpoints that Consul does not have: the journal, explanations based on it, and the
+ * servers' vitals. See docs/reference/journal.md. */
 
 #include "server/base/duration.h"
 #include "server/base/wall.h"

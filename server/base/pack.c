@@ -40,10 +40,9 @@ static const struct {
     {PACK_OTHER, 2},  {PACK_OTHER, 4},  {PACK_REAL, 4},   {PACK_REAL, 8},   /* c8 */
     {PACK_NUMBER, 1}, {PACK_NUMBER, 2}, {PACK_NUMBER, 4}, {PACK_NUMBER, 8}, /* cc: unsigned */
     {PACK_NUMBER, 1}, {PACK_NUMBER, 2}, {PACK_NUMBER, 4}, {PACK_NUMBER, 8}, /* d0: signed */
-    {PACK_OTHER, 0},                                                        /* d4: fixext */
-    {PACK_OTHER, 0},  {PACK_OTHER, 0},  {PACK_OTHER, 0},  {PACK_OTHER, 0},
-    {PACK_RAW, 1},    {PACK_RAW, 2},    {PACK_RAW, 4},                   /* d8 */
-    {PACK_LIST, 2},   {PACK_LIST, 4},   {PACK_MAP, 2},    {PACK_MAP, 4}, /* dc */
+    {PACK_OTHER, 0},  {PACK_OTHER, 0},  {PACK_OTHER, 0},  {PACK_OTHER, 0},  /* d4: fixext */
+    {PACK_OTHER, 0},  {PACK_RAW, 1},    {PACK_RAW, 2},    {PACK_RAW, 4},    /* d8 */
+    {PACK_LIST, 2},   {PACK_LIST, 4},   {PACK_MAP, 2},    {PACK_MAP, 4},    /* dc */
 };
 
 static uint64_t read_big_endian(struct reader *reader, size_t size)

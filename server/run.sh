@@ -1,20 +1,20 @@
 #!/bin/sh
-# Installs what is missing (Debian 12), builds a release and runs five servers on
+# Installs what is missing (Debian 12 or 13), builds a release and runs five servers on
 # 127.0.0.1 .. 127.0.0.5 with Consul's default ports until Ctrl-C:
 #   sh server/run.sh
-# The servers' state and logs are kept in build/run and removed at the next start.
+# Only installing packages needs root. The servers' data and logs stay in build/run until the next
+# start.
 set -u
 
 root=$(cd "$(dirname "$0")/.." && pwd)
 cd "$root" || exit 1
+. server/package/debian.sh
 servers="1 2 3 4 5"
 ports="8300 8301 8500 8600"
 run=$root/build/run
 binary=$root/build/release/proconsul
-packages="build-essential gcc cmake ninja-build pkg-config libuv1-dev liblmdb-dev libjansson-dev libmsgpack-dev zlib1g-dev
-libc-ares-dev libssl-dev node-llhttp curl dnsutils iproute2"
-stays_s=10 # a server that ends sooner by itself has something to tell
-killed=137 # the status of what `kill -9` ended
+min_uptime_s=10 # A server that exits sooner is not restarted, and its log is shown.
+killed=137      # the exit status after `kill -9`
 
 say() {
     printf '%s\n' "$*"
@@ -23,29 +23,6 @@ say() {
 fail() {
     printf 'run.sh: %s\n' "$*" >&2
     exit 1
-}
-
-# is_installed PACKAGE
-is_installed() {
-    dpkg-query -W -f '${Status}' "$1" 2>/dev/null | grep -q '^install ok installed$'
-}
-
-install_packages() {
-    command -v dpkg-query >/dev/null 2>&1 ||
-        fail "this is not Debian; install by hand: $(echo $packages)"
-    missing=
-    for package in $packages; do
-        is_installed "$package" || missing="$missing $package"
-    done
-    [ -z "$missing" ] && return
-    [ "$(id -u)" -eq 0 ] || fail "missing packages; run as root: apt-get install$missing"
-    say "Installing:$missing"
-    export DEBIAN_FRONTEND=noninteractive
-    { apt-get update -q && apt-get install -q -y --no-install-recommends $missing; } \
-        >"$run.install.log" 2>&1 || {
-        tail -n 20 "$run.install.log" >&2
-        fail "apt-get could not install:$missing (see $run.install.log)"
-    }
 }
 
 build() {
@@ -58,7 +35,7 @@ build() {
     }
 }
 
-# Names what listens already on a port that a server needs.
+# Fails if another program listens on a port that a server needs.
 check_ports() {
     for server in $servers; do
         for port in $ports; do
@@ -66,13 +43,13 @@ check_ports() {
                 awk -v port=":$port" '{ at = $5; if (substr(at, length(at) - 4) == port) print at }' |
                 head -n 1)
             [ -z "$taken" ] ||
-                fail "port $port of 127.0.0.$server is taken ($taken); stop what listens there" \
-                    "(ss -lntup 'sport = :$port' names it)"
+                fail "port $port of 127.0.0.$server is in use ($taken); stop the program that listens there" \
+                    "(ss -lntup 'sport = :$port' shows it)"
         done
     done
 }
 
-# Stops the servers by their process ids, waits for them, and says so once.
+# Stops the servers and waits until they have exited.
 stop_servers() {
     trap '' INT TERM
     pids=
@@ -88,13 +65,13 @@ stop_servers() {
     say "All servers are stopped. Their logs are in build/run."
 }
 
-# start_server NUMBER: keeps its process id in pid_NUMBER, when in started_NUMBER.
+# start_server NUMBER: stores the process id in pid_NUMBER and the start time in started_NUMBER.
 start_server() {
     join=
     for other in $servers; do
         join="$join -retry-join 127.0.0.$other"
     done
-    # A session of its own, so that Ctrl-C reaches this script alone, which stops them in order.
+    # In its own session the server does not receive Ctrl-C. This script stops it instead.
     setsid "$binary" agent -server -ui -bootstrap-expect 5 -node "server-$1" -bind "127.0.0.$1" \
         -client "127.0.0.$1" -data-dir "$run/server-$1" $join >>"$run/server-$1.log" 2>&1 &
     eval "pid_$1=$! started_$1=$(date +%s)"
@@ -107,18 +84,18 @@ start_servers() {
     say "Started five servers on 127.0.0.1 .. 127.0.0.5, waiting for a leader ..."
 }
 
-# Starts servers that are gone again, as a service manager would: kill one and see. Fails, with its
-# last words, when one does not stay.
+# Restarts servers that have exited, as a service manager would, so that a user can try killing
+# one. Fails and shows the log if a server exits by itself right after its start.
 check_servers() {
     for server in $servers; do
         eval "pid=\$pid_$server started=\$started_$server"
         kill -0 "$pid" 2>/dev/null && continue
         wait "$pid"
-        if [ $? -ne $killed ] && [ $(($(date +%s) - started)) -lt $stays_s ]; then
+        if [ $? -ne $killed ] && [ $(($(date +%s) - started)) -lt $min_uptime_s ]; then
             tail -n 20 "$run/server-$server.log" >&2
-            fail "server $server ended (see $run/server-$server.log)"
+            fail "server $server exited (see $run/server-$server.log)"
         fi
-        say "Server $server ended and is started again."
+        say "Server $server exited; restarting it."
         start_server "$server"
     done
 }
@@ -133,10 +110,9 @@ wait_for_leader() {
     fail "no leader after a minute; see the logs in $run"
 }
 
-mkdir -p "$root/build" || exit 1
-rm -rf "$run"
-mkdir -p "$run" || exit 1
-install_packages
+{ rm -rf "$run" && mkdir -p "$run"; } ||
+    fail "cannot write to $root/build; if root created it, remove it or change its owner"
+install_packages "$run.install.log" $(build_packages) curl bind9-dnsutils iproute2 || exit 1
 build
 check_ports
 trap stop_servers EXIT
@@ -158,7 +134,7 @@ ${leader%:*} leads. Try, in another terminal:
 Ctrl-C stops everything.
 TEXT
 
-# Until Ctrl-C, or until a server does not stay.
+# Run until Ctrl-C, or until a server fails to start.
 while :; do
     sleep 1 &
     wait $!

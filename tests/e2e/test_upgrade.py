@@ -1,5 +1,6 @@
 """This version and the last release in one cluster: the ways of docs/reference/changes.md."""
 import json
+import os
 import pathlib
 import subprocess
 
@@ -15,8 +16,13 @@ def build_last_release():
     folder = pathlib.Path(ROOT, "build", LAST_RELEASE[:12])
     sources = subprocess.run(["git", "-C", ROOT, "archive", LAST_RELEASE], capture_output=True, check=True)
     folder.mkdir(exist_ok=True)
+    # Version 0.3.0 predates Debian 13: it knows msgpack only by its old module name, and treats warnings as errors.
+    libraries = subprocess.run(["pkg-config", "--libs", "msgpack-c"], capture_output=True, text=True, check=False).stdout
+    if libraries.strip():
+        (folder / "msgpack.pc").write_text("Name: msgpack\nDescription: msgpack-c\nVersion: 6\nLibs: " + libraries)
     subprocess.run("tar -x && cmake -B b -G Ninja -DPROCONSUL_TESTS=OFF -DCMAKE_BUILD_TYPE=None && nice ninja -j1 -C b", shell=True,
-                   cwd=folder, input=sources.stdout, stdout=subprocess.DEVNULL, timeout=900, check=True)
+                   cwd=folder, env={**os.environ, "PKG_CONFIG_PATH": str(folder), "CFLAGS": "-w"}, input=sources.stdout,
+                   stdout=subprocess.DEVNULL, timeout=900, check=True)
     return str(folder / "b" / "proconsul")
 
 
@@ -38,17 +44,26 @@ def test_a_lock_is_held_all_the_way_up_and_back(former):
                 wait_for("the lock", lambda: each.get_json("/v1/kv/leader")[0]["Session"] == session, 60)
                 wait_for("a renewal", lambda: each.request("PUT", "/v1/session/renew/" + session)[0] == 200, 60)
 
+        def journal(server):
+            return json.dumps(server.get_json("/v1/operator/journal"))
+
+        format_file = pathlib.Path(one.data_dir, "format")
+        former_format = format_file.read_text()
         switch(one, BINARY)
-        said = one.log().rpartition("---- started")[2]
-        assert said.index("the only way back is a snapshot") < said.index("log opened")
+        # The warning must appear exactly when the data directory changes its format, and before anything is written.
+        new_format = format_file.read_text() != former_format
+        assert ("way back is a snapshot" in one.log().rpartition("---- started")[2].partition("log opened")[0]) == new_format
         switch(leader, BINARY)
         wait_for("a leader of this version", lambda: cluster.wait_leader() is not two or two.request("POST", "/v1/operator/raft/transfer-leader") is None, 60)
-        assert one.put("mixed", "", "?acquire=" + session) and one.get_json("/v1/operator/journal") == []
-        pathlib.Path(one.data_dir, "format").unlink()
+        assert one.put("mixed", "", "?acquire=" + session)
+        for server in cluster.servers:
+            wait_for("the new lock in the journal", lambda: '"mixed"' in journal(server), 60)
+        if new_format:
+            format_file.unlink()
         switch(one, former)
         for server in (one, two):
             switch(server, BINARY)
-        wait_for("the journal", lambda: one.get_json("/v1/operator/journal"), 60)
+        assert '"leader"' in journal(one) and '"mixed"' in journal(one)
         cluster.wait_members()
         cluster.wait_equal()
     with Cluster(1, binary=former) as cluster:

@@ -29,8 +29,9 @@ endif()
 set(CMAKE_C_FLAGS_RELEASE "-O2 -g -fno-plt -fno-math-errno")
 set(CMAKE_C_FLAGS_DEBUG "-O0 -g3")
 if(PROCONSUL_SANITIZE)
+  # A sanitizer's report needs only line numbers. Full debug information slows down every link.
   add_compile_options(-fsanitize=${PROCONSUL_SANITIZE} -fno-omit-frame-pointer
-                      -fno-sanitize-recover=all)
+                      -fno-sanitize-recover=all -g1)
   add_link_options(-fsanitize=${PROCONSUL_SANITIZE})
 endif()
 if(PROCONSUL_COVERAGE)

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Builds a kind of the program with its tests into build/KIND:
+# Builds the program and its tests into build/KIND, with warnings as errors:
 #   sh tests/build.sh release|debug|asan|tsan|coverage|fuzz [TARGET...]
-# asan has UBSan with it; coverage counts lines (tests/coverage tells them); fuzz needs clang.
+# asan includes UBSan. coverage counts executed lines for tests/coverage. fuzz needs clang.
 set -eu
 
 usage() {

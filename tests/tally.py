@@ -1,16 +1,17 @@
 #!/usr/bin/env python3
-"""Runs tests, runs those that failed once more, and counts.
+"""Runs tests, retries the ones that failed, and counts the results.
 
-    tally.py ctest RESULTS FOLDER [ARGUMENT...]     what is built in FOLDER; a cmocka program counts its tests, others one each
+    tally.py ctest RESULTS DIRECTORY [ARGUMENT...]  the tests built in DIRECTORY; each case of a cmocka program counts
     tally.py pytest RESULTS [ARGUMENT...]           a skipped test counts as failed
-    tally.py cases RUNNER [ARGUMENT...]             a runner of tests/conformance, which takes `--only NAME`
+    tally.py cases RUNNER [ARGUMENT...]             a runner of tests/conformance, which accepts `--only NAME`
 
-RESULTS is the JUnit file to write; that of the second run stands beside it.
+RESULTS is the JUnit file to write. The retry writes RESULTS.again.
 
-A busy machine can fail a test that waits for sockets or processes. So it runs once more, alone, and if it passes then, it
-counts as passed and is told as "UNSTEADY name: why". Of ctest's tests only those with the label "sockets" get a second
-run: the others do the same whenever they run, and a failure of theirs stays one. So does a failed assertion of the program.
-Prints "FAIL name: why" for each failure; the last line is "N passed, M failed".
+A busy machine can fail a test that waits for sockets or processes, so such a test is run again alone. If it passes then,
+it counts as passed and is reported as "UNSTEADY name: why". ctest retries only tests with the label "sockets", because
+the others are deterministic. A sanitizer report or a failed assertion in the program is never retried.
+
+Each failure is reported as "FAIL name: why". The last line is "N passed, M failed".
 """
 import collections
 import os
@@ -19,19 +20,19 @@ import subprocess
 import sys
 import xml.etree.ElementTree
 
-AGAIN_MAX = 10  # When more tests fail than this, the program is at fault, not the machine.
-NO_ACCIDENT = "Sanitizer|Assertion `"  # So is it when it says this, however seldom.
+AGAIN_MAX = 10  # More failures than this point to the program, not to a busy machine.
+NO_ACCIDENT = "Sanitizer|Assertion `"  # These messages always mean a bug, however rarely they appear.
 TEST_SECONDS_MAX = 900
 
 Outcome = collections.namedtuple("Outcome", "passed failed why")  # why: None if all passed
 
 
-# The three functions below run all tests, or, if `again` names some, those alone. They return the exit status, which is
-# 0 even if tests failed, and the tests' outcomes by name.
+# run_ctest, run_pytest and run_cases run all tests, or only those named in `again`. They return an exit status and the
+# outcomes by test name. The status is 0 if the runner finished, even if tests failed.
 
 
 def run(command, results, status_of_failures):
-    """Exit status, and the test cases that the command has written to `results`."""
+    """Returns the exit status and the test cases that the command wrote to `results`."""
     if os.path.exists(results):
         os.remove(results)
     sys.stdout.flush()
@@ -41,14 +42,14 @@ def run(command, results, status_of_failures):
 
 
 def run_ctest(arguments, again=None):
-    results, folder, *more = arguments
+    results, directory, *more = arguments
     if again is None:
-        # Half of the tests' time is waiting.
+        # The tests spend about half of their time waiting.
         more += ["-j", str(2 * os.cpu_count())]
     else:
         more = ["-L", "^sockets$", "-R", "^(%s)$" % "|".join(map(re.escape, again))]
         results += ".again"
-    status, cases = run(["ctest", "--test-dir", folder, "--output-junit", os.path.abspath(results), "--output-on-failure",
+    status, cases = run(["ctest", "--test-dir", directory, "--output-junit", os.path.abspath(results), "--output-on-failure",
                          "--timeout", str(TEST_SECONDS_MAX), "--test-output-size-passed", "1000000",
                          "--test-output-size-failed", "1000000", *more], results, 8)
     outcomes = {}
@@ -78,7 +79,7 @@ def run_pytest(arguments, again=None):
         if faults:
             outcomes[name] = Outcome(0, 1, faults[0].get("message") or faults[0].tag)
         else:
-            # One that passed and then failed to clean up stands there twice.
+            # A test that passed and then failed in its teardown is listed twice.
             outcomes.setdefault(name, Outcome(1, 0, None))
     return status, outcomes
 
@@ -89,37 +90,37 @@ def run_cases(arguments, again=None):
         for name in again:
             outcomes.update(run_cases([*arguments, "--only", name])[1])
         return 0, outcomes
-    said = subprocess.run([*arguments, "-v"], stdout=subprocess.PIPE, text=True, errors="replace", check=False).stdout
-    outcomes = {name: Outcome(1, 0, None) for name in re.findall(r"^ok +(\S+)", said, re.M)}
-    outcomes.update({name: Outcome(0, 1, why) for name, why in re.findall(r"^FAIL ([^\s:]+):? (.*)", said, re.M)})
+    output = subprocess.run([*arguments, "-v"], stdout=subprocess.PIPE, text=True, errors="replace", check=False).stdout
+    outcomes = {name: Outcome(1, 0, None) for name in re.findall(r"^ok +(\S+)", output, re.M)}
+    outcomes.update({name: Outcome(0, 1, why) for name, why in re.findall(r"^FAIL ([^\s:]+):? (.*)", output, re.M)})
     counted = r"^(FAIL|\d+ passed,) .*\n" if "-v" in arguments else r"^(FAIL|ok|\d+ passed,) .*\n"
-    print(re.sub(counted, "", said, flags=re.M), end="")
-    counts = re.findall(r"^(\d+) passed, (\d+) failed$", said, re.M)
-    # A runner that broke off has no last line.
+    print(re.sub(counted, "", output, flags=re.M), end="")
+    counts = re.findall(r"^(\d+) passed, (\d+) failed$", output, re.M)
+    # A runner that crashed has not printed its totals.
     return 0 if counts and sum(map(int, counts[-1])) == len(outcomes) else 1, outcomes
 
 
-def told(word, name, outcome):
+def report(word, name, outcome):
     print("%s %s: %s" % (word, name, outcome.why.replace("\n", " | ")[:600]))
 
 
 def tally(kind, arguments):
-    """(passed, failed) after at most two runs."""
+    """Returns (passed, failed) after at most one retry."""
     status, outcomes = kind(arguments)
     failed = [name for name, outcome in outcomes.items() if outcome.failed]
     doubtful = [name for name in failed if not re.search(NO_ACCIDENT, outcomes[name].why)]
     if doubtful and len(failed) <= AGAIN_MAX:
-        print("=== once more, alone: %s" % ", ".join(doubtful))
+        print("=== retrying alone: %s" % ", ".join(doubtful))
         again = kind(arguments, doubtful)[1]
         for name in doubtful:
             if name in again and not again[name].failed:
-                told("UNSTEADY", name, outcomes[name])
+                report("UNSTEADY", name, outcomes[name])
                 outcomes[name] = again[name]
             elif name in again and again[name].why != outcomes[name].why:
-                told("FAIL", name + ", alone", again[name])
+                report("FAIL", name + ", alone", again[name])
     for name, outcome in outcomes.items():
         if outcome.failed:
-            told("FAIL", name, outcome)
+            report("FAIL", name, outcome)
     broken = status != 0 or not outcomes
     if broken:
         print("FAIL %s tests ran: see above" % ("not all" if outcomes else "no"))

@@ -1,5 +1,9 @@
-"""What a run of the tests says of them: tally.py and steps.sh with tests made up for it."""
+"""Tests of the scripts that run the tests: tally.py, steps.sh and run.sh."""
+import ast
 import os
+import pathlib
+import re
+import signal
 import subprocess
 import sys
 
@@ -132,8 +136,58 @@ conclude
     ("step says_nothing runner true", "6 passed, 1 failed"),
     ("step counts_nothing runner echo '0 passed, 0 failed'", "6 passed, 1 failed"),
     ("step ends_badly runner sh -c 'echo 1 passed, 0 failed; false'", "7 passed, 1 failed"),
-    ("step is_missing runner ./no-such-program", "6 passed, 1 failed")])
+    ("step is_missing runner ./no-such-program", "6 passed, 1 failed"),
+    ("background step late status sh -c 'sleep 0.3; false'", "6 passed, 1 failed"),
+    ("background sh -c 'kill $PPID'; await never_runs", "6 passed, 1 failed")])
 def test_steps_add_up(tmp_path, step, last):
-    done = subprocess.run(["sh", "-c", STEPS % (HERE, step)], cwd=tmp_path, text=True, stdout=subprocess.PIPE, check=False)
+    done = subprocess.run(["sh", "-c", STEPS % (HERE, step)], cwd=tmp_path, text=True, stdout=subprocess.PIPE, timeout=60,
+                          check=False)
     assert done.stdout.splitlines()[-2:] == ["unsteady: a: too early", last]
     assert done.returncode == (0 if step == "" else 1)
+
+
+def start_steps(directory, script):
+    return subprocess.Popen(["sh", "-c", "logs=.; . %s/steps.sh; %s" % (HERE, script)], cwd=directory, text=True,
+                            stdout=subprocess.PIPE, start_new_session=True,
+                            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL))
+
+
+def test_await_returns_after_the_background_step(tmp_path):
+    run = start_steps(tmp_path, "background step make status sh -c 'sleep 0.3; touch made'; await make;"
+                                "step use status test -e made; conclude")
+    assert run.communicate(timeout=60)[0].endswith("\n2 passed, 0 failed\n")
+
+
+def test_a_long_step_reports_progress_and_an_estimate(tmp_path):
+    run = start_steps(tmp_path, "progress_interval=1 estimates='earlier=600 long=90 later=240';"
+                                "step long status sh -c 'echo [3/7] cc; until test -e seen; do sleep 0.1; done'")
+    line = run.stdout.readline()
+    (tmp_path / "seen").touch()
+    run.communicate(timeout=60)
+    assert re.fullmatch(r" +long: 0:\d\d of about 1:30, at 3/7; about 6 min left in all\n", line)
+
+
+def test_ctrl_c_stops_background_steps(tmp_path):
+    run = start_steps(tmp_path, "exec 3>&1; background step endless status sh -c 'echo started >&3; sleep 600'; conclude")
+    assert run.stdout.readline() == "started\n"
+    os.killpg(run.pid, signal.SIGINT)
+    run.communicate(timeout=60)  # The pipe stays open as long as the step lives.
+    assert run.returncode == 130
+
+
+def test_run_sh_installs_every_python_module_that_a_test_imports():
+    """Otherwise the suite passes only on machines that happen to have the module."""
+    files = [path for path in pathlib.Path(HERE).rglob("*") if path.is_file()]
+    imported = set()
+    for path in files:
+        if path.suffix == ".py" or path.read_bytes().startswith(b"#!/usr/bin/env python3"):
+            for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+                if isinstance(node, ast.Import):
+                    imported.update(alias.name for alias in node.names)
+                elif isinstance(node, ast.ImportFrom) and not node.level:
+                    imported.add(node.module)
+    modules = {name.split(".")[0] for name in imported} - sys.stdlib_module_names - {path.stem for path in files}
+    exceptions = {"dns": "python3-dnspython", "patroni": "patroni"}
+    needed = {exceptions.get(module, "python3-" + module) for module in modules}
+    lists = re.findall(r'^packages(?:_full)?="(.*?)"', pathlib.Path(HERE, "run.sh").read_text(encoding="utf-8"), re.M | re.S)
+    assert "python3-cryptography" in needed and needed <= set(" ".join(lists).split())

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 
+import cryptography  # noqa: F401 (gossip-tool needs it, and would only fail with a timeout.)
 import pytest
 
 from cluster import BINARY, ROOT, Cluster, free_network, wait_for

@@ -73,6 +73,9 @@ def test_installed_used_upgraded_removed_and_purged(packages, tmp_path):
     try:
         output("cp", "-a", BARE, root)
         output("cp", *packages, root / "tmp")
+        # The test itself runs without a network, so fetch what the package declares as its dependencies first.
+        output("sh", os.path.join(ROOT, "tests", "root.sh"), "run", root, "sh", "-ec",
+               "apt-get update; apt-get install -y --download-only /tmp/proconsul_*.deb")
         subprocess.run(["unshare", "--net", "--pid", "--kill-child", "--mount-proc=%s/proc" % root, "sh", "-ec",
                         'ip link set lo up; exec chroot "$0" sh -exc "$1"', root, LIFE],
                        env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}, timeout=600, check=True)

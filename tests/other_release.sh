@@ -1,0 +1,36 @@
+#!/bin/sh
+# Tests the Debian package on the supported release that this machine does not run. tests/run.sh
+# calls this script inside a root of that release (see tests/root.sh), once for each stage:
+#   sh tests/other_release.sh install|build|unit|e2e
+set -eu
+
+. server/package/debian.sh
+
+# The unit tests of the libraries whose behavior differs between releases: c-ares and llhttp.
+unit_tests=$(find tests/unit -name 'test_*.c' | xargs basename -s .c |
+    grep -E '^test_(dns_(forward|upstream|recursor.*)|server_http(_framing)?)$')
+
+case ${1:-} in
+install)
+    install_packages build/install.log $(build_packages) file libcmocka-dev python3-pytest \
+        python3-pytest-xdist python3-consul python3-dnspython python3-psycopg2 bind9-dnsutils \
+        dnsmasq-base patroni pgbouncer postgresql procps
+    ;;
+build)
+    sh tests/build.sh release proconsul $unit_tests
+    rm -rf build/packages
+    cpack --config build/release/CPackConfig.cmake -B build/packages
+    apt-get install -y --reinstall --allow-downgrades ./build/packages/proconsul_*.deb
+    ;;
+unit)
+    python3 tests/tally.py ctest build/unit.xml build/release -R "^($(echo $unit_tests | tr ' ' '|'))\$"
+    ;;
+e2e)
+    PROCONSUL_BINARY=/usr/bin/proconsul python3 tests/tally.py pytest build/e2e.xml -n 2 \
+        -k 'test_patroni or recursor' tests/e2e/test_patroni.py tests/e2e/test_dns_clients.py
+    ;;
+*)
+    echo "usage: other_release.sh install|build|unit|e2e" >&2
+    exit 2
+    ;;
+esac

@@ -146,8 +146,24 @@ def check_placement():
             yield "%s: a unit test belongs in the directory that is named like its module" % path
 
 
+def check_replica_state():
+    """struct replica names a file beside each part of its state. No other file may assign to that part."""
+    def read(path):
+        with open(os.path.join(ROOT, path), encoding="utf-8") as source:
+            return source.read()
+
+    owners = dict(re.findall(r"(\w+); +/\* (replica_\w+\.c) \*/", read("server/replica/replica_internal.h")))
+    if not owners:
+        yield "server/replica/replica_internal.h: found no owners in struct replica"
+    for path in files("server/replica"):
+        for part in re.findall(r"replica->(\w+)(?:\.\w+|\[[^]]*\])*\s*(?:[-+|]?=[^=]|\+\+|--)", read(path)):
+            if owners.get(part) not in (None, os.path.basename(path)):
+                yield "%s: only %s may change replica->%s" % (path, owners[part], part)
+
+
 def main():
-    checks = [check_order(), check_placement()] + [check_includes(top) for top in ("raft", "kv", "session", "dns", "server")]
+    checks = [check_order(), check_placement(), check_replica_state()]
+    checks += [check_includes(top) for top in ("raft", "kv", "session", "dns", "server")]
     results = [list(check) for check in checks]
     for violation in sum(results, []):
         print("FAIL " + violation)

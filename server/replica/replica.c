@@ -29,7 +29,7 @@ void replica_fatal(const char *format, ...)
 
 uint64_t replica_now_ms(const struct replica *replica)
 {
-    return uv_now(replica->options.loop) + replica->suspended_ms;
+    return uv_now(replica->options.loop) + replica->loop.suspended_ms;
 }
 
 static int64_t replica_clock_ns(clockid_t clock)
@@ -49,10 +49,10 @@ static void replica_note_suspend(struct replica *replica)
 {
     const int64_t boottime_ns = replica_clock_ns(CLOCK_BOOTTIME);
     const int64_t ahead_ns = boottime_ns - replica_clock_ns(CLOCK_MONOTONIC);
-    const int64_t suspended_ms = (ahead_ns - replica->boottime_ahead_ns) / 1000000;
+    const int64_t suspended_ms = (ahead_ns - replica->loop.boottime_ahead_ns) / 1000000;
 
-    if (suspended_ms > 0 && (uint64_t)suspended_ms > replica->suspended_ms) {
-        replica->suspended_ms = (uint64_t)suspended_ms;
+    if (suspended_ms > 0 && (uint64_t)suspended_ms > replica->loop.suspended_ms) {
+        replica->loop.suspended_ms = (uint64_t)suspended_ms;
     }
 }
 
@@ -68,18 +68,24 @@ uint64_t replica_clock_ms(struct replica *replica)
     uv_update_time(replica->options.loop);
     replica_note_suspend(replica);
     now_ms = replica_now_ms(replica);
-    if (replica->seen_ms != 0 && duration_since_ms(replica->seen_ms, now_ms) > REPLICA_PAUSE_MS) {
+    if (replica->loop.seen_ms != 0 &&
+        duration_since_ms(replica->loop.seen_ms, now_ms) > REPLICA_PAUSE_MS) {
         log_write(LOG_WARN, REPLICA_LOG, "this server was paused, extending sessions: pause=%llums",
-                  (unsigned long long)duration_since_ms(replica->seen_ms, now_ms));
-        session_timers_extend(replica->timers, duration_since_ms(replica->seen_ms, now_ms));
+                  (unsigned long long)duration_since_ms(replica->loop.seen_ms, now_ms));
+        replica_session_paused(replica, duration_since_ms(replica->loop.seen_ms, now_ms));
         replica_note(replica,
-                     &(struct journal_entry){.kind = JOURNAL_NODE_PAUSED,
-                                             .since_ms = replica_wall_ms(replica, replica->seen_ms),
-                                             .text[JOURNAL_NODE] =
-                                                 slice_from_text(replica->options.self.name)});
+                     &(struct journal_entry){
+                         .kind = JOURNAL_NODE_PAUSED,
+                         .since_ms = replica_wall_ms(replica, replica->loop.seen_ms),
+                         .text[JOURNAL_NODE] = slice_from_text(replica->options.self.name)});
     }
-    replica->seen_ms = now_ms;
+    replica->loop.seen_ms = now_ms;
     return now_ms;
+}
+
+uint64_t replica_next_request(struct replica *replica)
+{
+    return ++replica->last_request;
 }
 
 /* --- waking --- */
@@ -92,8 +98,8 @@ static void replica_on_idle(uv_idle_t *idle)
 /* Makes sure that a turn comes in this pass of the loop or the next. */
 void replica_wake(struct replica *replica)
 {
-    if (!replica->stopping && !uv_is_active((uv_handle_t *)replica->idle)) {
-        (void)uv_idle_start(replica->idle, replica_on_idle);
+    if (!replica->stopping && !uv_is_active((uv_handle_t *)replica->loop.idle)) {
+        (void)uv_idle_start(replica->loop.idle, replica_on_idle);
     }
 }
 
@@ -112,7 +118,7 @@ static void replica_on_durable_async(uv_async_t *async)
     struct replica *replica = async->data;
     const struct raft_event event = {.type = RAFT_EVENT_PERSISTED,
                                      .now_ms = replica_clock_ms(replica),
-                                     .sequence = atomic_load(&replica->durable_sequence)};
+                                     .sequence = atomic_load(&replica->log.durable_sequence)};
     int rc;
 
     if (event.sequence > 0) {
@@ -126,8 +132,8 @@ void replica_on_durable(void *context, uint64_t sequence)
 {
     struct replica *replica = context;
 
-    atomic_store(&replica->durable_sequence, sequence);
-    (void)uv_async_send(replica->durable_async);
+    atomic_store(&replica->log.durable_sequence, sequence);
+    (void)uv_async_send(replica->log.durable_async);
 }
 
 void replica_on_log_failed(void *context, const char *message)
@@ -140,7 +146,7 @@ void replica_on_log_full(void *context, bool full)
 {
     struct replica *replica = context;
 
-    atomic_store(&replica->log_full, full);
+    atomic_store(&replica->log.full, full);
     log_write(full ? LOG_ERROR : LOG_INFO, REPLICA_LOG,
               full ? "the disk of the Raft log is full, or this process has too many open files: "
                      "writes are refused until that is over"
@@ -159,8 +165,8 @@ bool replica_log_entry(struct replica *replica, raft_index index, struct raft_en
         replica_fatal("entry %llu cannot be read from the Raft log: %s", (unsigned long long)index,
                       wal_strerror(rc));
     }
-    if (now_ms >= replica->log_unread_log_ms) {
-        replica->log_unread_log_ms = now_ms + REPLICA_STALL_RETRY_MS;
+    if (now_ms >= replica->log.next_read_error_ms) {
+        replica->log.next_read_error_ms = now_ms + REPLICA_STALL_RETRY_MS;
         log_write(LOG_ERROR, REPLICA_LOG,
                   "entry %llu cannot be read from the Raft log, will retry: %s",
                   (unsigned long long)index, wal_strerror(rc));
@@ -255,7 +261,7 @@ static void replica_leadership_changed(struct replica *replica, const struct raf
     if (update->role == RAFT_LEADER && (!was_leader || term != replica->term)) {
         log_write(LOG_INFO, REPLICA_LOG, "election won, entering leader state: term=%llu",
                   (unsigned long long)term);
-        replica->start_pending = true;
+        replica_write_elected(replica);
     } else if (was_leader && update->role != RAFT_LEADER) {
         log_write(LOG_WARN, REPLICA_LOG, "left leader state: term=%llu", (unsigned long long)term);
     }
@@ -308,7 +314,7 @@ void replica_take(struct replica *replica, const struct raft_update *update)
     for (size_t i = 0; i < update->message_count; i++) {
         replica_send(replica, &update->messages[i]);
     }
-    assert(update->apply_index >= replica->applied_index);
+    assert(update->apply_index >= replica->apply.index);
     replica->apply_index = update->apply_index;
     replica->raft_deadline_ms = update->deadline_ms;
     if (update->leadership_changed) {
@@ -326,7 +332,7 @@ void replica_take(struct replica *replica, const struct raft_update *update)
     if (update->snapshot_from != 0) {
         replica_snapshot_want(replica, update->snapshot_from, update->snapshot_index);
     }
-    if (!replica->in_turn) {
+    if (!replica->loop.in_turn) {
         replica_wake(replica);
     }
 }
@@ -365,12 +371,12 @@ static void replica_schedule(struct replica *replica)
     if (replica_session_next_ms(replica) < due_ms) {
         due_ms = replica_session_next_ms(replica);
     }
-    if (replica->applying.open && replica->applying.due_ms < due_ms) {
-        due_ms = replica->applying.due_ms;
+    if (replica->apply.batch.open && replica->apply.batch.due_ms < due_ms) {
+        due_ms = replica->apply.batch.due_ms;
     }
     if ((replica_write_pending(replica) || replica_read_pending(replica) ||
-         replica_session_pending(replica) || replica->apply_stalled ||
-         replica->hand_over_done != NULL || !TAILQ_EMPTY(&replica->requests) ||
+         replica_session_pending(replica) || replica->apply.stalled ||
+         replica->hand_over.done != NULL || !TAILQ_EMPTY(&replica->operators.requests) ||
          replica->role == RAFT_LEADER) &&
         now_ms + REPLICA_SWEEP_MS < due_ms) {
         due_ms = now_ms + REPLICA_SWEEP_MS;
@@ -381,7 +387,7 @@ static void replica_schedule(struct replica *replica)
     if (due_ms > now_ms + REPLICA_WAKE_MS) {
         due_ms = now_ms + REPLICA_WAKE_MS;
     }
-    (void)uv_timer_start(replica->timer, replica_on_timer, due_ms - now_ms, 0);
+    (void)uv_timer_start(replica->loop.timer, replica_on_timer, due_ms - now_ms, 0);
 }
 
 /* The gathering point: once per pass of the loop, after its I/O. */
@@ -389,11 +395,11 @@ static void replica_turn(struct replica *replica)
 {
     uint64_t now_ms;
 
-    if (!uv_is_active((uv_handle_t *)replica->idle) || replica->stopping) {
+    if (!uv_is_active((uv_handle_t *)replica->loop.idle) || replica->stopping) {
         return; /* Nothing has happened. */
     }
-    (void)uv_idle_stop(replica->idle); /* Calls from outside during the turn start it again. */
-    replica->in_turn = true;
+    (void)uv_idle_stop(replica->loop.idle); /* Calls from outside during the turn start it again. */
+    replica->loop.in_turn = true;
     now_ms = replica_clock_ms(replica);
     replica_tick(replica, now_ms);
     replica_act_on_leader_changed(replica);
@@ -404,8 +410,8 @@ static void replica_turn(struct replica *replica)
     replica_pace_send(replica);
     wal_uncork(replica->wal);
     replica_apply(replica);
-    if (duration_since_ms(replica->last_sweep_ms, now_ms) >= REPLICA_SWEEP_MS) {
-        replica->last_sweep_ms = now_ms;
+    if (duration_since_ms(replica->loop.last_sweep_ms, now_ms) >= REPLICA_SWEEP_MS) {
+        replica->loop.last_sweep_ms = now_ms;
         replica_disk_turn(replica, now_ms);
         replica_space_turn(replica, now_ms);
         replica_failure_report_turn(replica, now_ms);
@@ -425,12 +431,12 @@ static void replica_turn(struct replica *replica)
     replica_snapshot_turn(replica, now_ms);
     replica_pace_flush(replica);
     wal_uncork(replica->wal);
-    if (now_ms >= replica->applying.due_ms) {
+    if (now_ms >= replica->apply.batch.due_ms) {
         (void)replica_apply_flush(replica); /* A failure is logged, and tried again. */
     }
     replica_hand_over_check(replica, now_ms);
     replica_schedule(replica);
-    replica->in_turn = false;
+    replica->loop.in_turn = false;
     if (replica_apply_pending(replica)) {
         replica_wake(replica);
     }
@@ -453,7 +459,7 @@ static void replica_on_raft(struct replica *replica, raft_id from, struct slice 
         return;
     }
     if (message.type == RAFT_TIMEOUT_NOW) {
-        replica->journal.cause = JOURNAL_HANDED_OVER;
+        replica_journal_handed_over(replica);
     } else if (message.type == RAFT_APPEND_RESPONSE) {
         replica_pace_answered(replica, &message);
     }
@@ -542,7 +548,7 @@ static void replica_on_peer_up(void *context, raft_id id)
     replica_failure_report_announce_to(replica, id); /* Before the standing that makes it count. */
     replica_peer_status_announce_to(replica, id);
     if (id == replica->leader) {
-        replica->reads_dirty = true;
+        replica_read_recheck(replica);
     }
     replica_wake(replica);
 }
@@ -585,7 +591,7 @@ static int replica_open_peers(struct replica *replica, struct errmsg *err)
                                             .on_up = replica_on_peer_up,
                                             .on_down = replica_on_peer_down};
 
-    self.cluster_id = replica->cluster_id;
+    self.cluster_id = replica->cluster.id;
     const int rc = peers_new(replica->options.loop, replica->options.bind_addr, self.server_port,
                              &self, &handlers, &replica->peers, err);
 
@@ -599,42 +605,28 @@ static int replica_open_handles(struct replica *replica, struct errmsg *err)
 {
     uv_loop_t *loop = replica->options.loop;
 
-    replica->durable_async = calloc(1, sizeof(*replica->durable_async));
-    replica->check = calloc(1, sizeof(*replica->check));
-    replica->idle = calloc(1, sizeof(*replica->idle));
-    replica->timer = calloc(1, sizeof(*replica->timer));
-    if (replica->durable_async == NULL || replica->check == NULL || replica->idle == NULL ||
-        replica->timer == NULL ||
-        uv_async_init(loop, replica->durable_async, replica_on_durable_async) != 0) {
-        free(replica->durable_async);
-        free(replica->check);
-        free(replica->idle);
-        free(replica->timer);
-        replica->durable_async = NULL;
+    replica->log.durable_async = calloc(1, sizeof(*replica->log.durable_async));
+    replica->loop.check = calloc(1, sizeof(*replica->loop.check));
+    replica->loop.idle = calloc(1, sizeof(*replica->loop.idle));
+    replica->loop.timer = calloc(1, sizeof(*replica->loop.timer));
+    if (replica->log.durable_async == NULL || replica->loop.check == NULL ||
+        replica->loop.idle == NULL || replica->loop.timer == NULL ||
+        uv_async_init(loop, replica->log.durable_async, replica_on_durable_async) != 0) {
+        free(replica->log.durable_async);
+        free(replica->loop.check);
+        free(replica->loop.idle);
+        free(replica->loop.timer);
+        replica->log.durable_async = NULL;
         return errmsg_set(err, STORE_ENOMEM, "cannot set up the loop");
     }
-    (void)uv_check_init(loop, replica->check);
-    (void)uv_idle_init(loop, replica->idle);
-    (void)uv_timer_init(loop, replica->timer);
-    replica->durable_async->data = replica;
-    replica->check->data = replica;
-    replica->idle->data = replica;
-    replica->timer->data = replica;
+    (void)uv_check_init(loop, replica->loop.check);
+    (void)uv_idle_init(loop, replica->loop.idle);
+    (void)uv_timer_init(loop, replica->loop.timer);
+    replica->log.durable_async->data = replica;
+    replica->loop.check->data = replica;
+    replica->loop.idle->data = replica;
+    replica->loop.timer->data = replica;
     return replica_pace_open(replica, err);
-}
-
-static void replica_init_lists(struct replica *replica)
-{
-    TAILQ_INIT(&replica->queued);
-    TAILQ_INIT(&replica->sent);
-    for (size_t i = 0; i < REPLICA_BUCKETS; i++) {
-        TAILQ_INIT(&replica->logged[i]);
-    }
-    TAILQ_INIT(&replica->completed);
-    TAILQ_INIT(&replica->reads);
-    TAILQ_INIT(&replica->renewals);
-    TAILQ_INIT(&replica->remote_renewals);
-    TAILQ_INIT(&replica->requests);
 }
 
 static int replica_on_store_read(void *context)
@@ -645,23 +637,25 @@ static int replica_on_store_read(void *context)
 int replica_open(const struct replica_options *options, struct replica **out, struct errmsg *err)
 {
     struct replica *replica = calloc(1, sizeof(*replica));
-    int rc;
+    int rc = 0;
 
     if (replica == NULL) {
         return errmsg_set(err, STORE_ENOMEM, "out of memory");
     }
     replica->options = *options;
-    replica_init_lists(replica);
+    replica_read_init(replica);
+    replica_operator_init(replica);
     replica->id = peers_id(&options->self.id);
-    replica->boottime_ahead_ns = -replica_clock_ns(CLOCK_MONOTONIC);
-    replica->boottime_ahead_ns += replica_clock_ns(CLOCK_BOOTTIME);
+    replica->loop.boottime_ahead_ns = -replica_clock_ns(CLOCK_MONOTONIC);
+    replica->loop.boottime_ahead_ns += replica_clock_ns(CLOCK_BOOTTIME);
     /* Request numbers begin anywhere: an answer to this server's former run must fit no request of
      * this one. */
     random_bytes(&replica->last_request, sizeof(replica->last_request));
     replica->entries = calloc(MESSAGE_ENTRIES_MAX, sizeof(*replica->entries));
-    replica->batch = calloc(REPLICA_BATCH_MAX, sizeof(*replica->batch));
-    rc = session_timers_new(&replica->timers);
-    if (rc != STORE_OK || replica->entries == NULL || replica->batch == NULL) {
+    const bool writes_ready = replica_write_init(replica);
+    const bool sessions_ready = replica_session_init(replica);
+
+    if (!writes_ready || !sessions_ready || replica->entries == NULL) {
         rc = errmsg_set(err, STORE_ENOMEM, "out of memory");
     }
     if (rc == 0) {
@@ -687,7 +681,7 @@ int replica_start(struct replica *replica, struct membership *membership, struct
         return rc;
     }
     replica->membership = membership;
-    (void)uv_check_start(replica->check, replica_on_check);
+    (void)uv_check_start(replica->loop.check, replica_on_check);
     replica_bootstrap_dial(replica);
     replica_bootstrap_consider(replica);
     replica_wake(replica);
@@ -706,7 +700,7 @@ struct store *replica_store(const struct replica *replica)
 
 const struct uuid *replica_cluster_id(const struct replica *replica)
 {
-    return &replica->cluster_id;
+    return &replica->cluster.id;
 }
 
 void replica_set_limits(struct replica *replica, const struct replica_limits *limits)
@@ -716,25 +710,22 @@ void replica_set_limits(struct replica *replica, const struct replica_limits *li
 
 /* --- closing --- */
 
-static void replica_on_closed(uv_handle_t *handle)
+void replica_on_closed(uv_handle_t *handle)
 {
     free(handle);
 }
 
 static void replica_close_handles(struct replica *replica)
 {
-    if (replica->durable_async == NULL) {
+    if (replica->log.durable_async == NULL) {
         return;
     }
-    uv_close((uv_handle_t *)replica->durable_async, replica_on_closed);
-    if (replica->pace.poll != NULL) {
-        uv_close((uv_handle_t *)replica->pace.poll, replica_on_closed);
-        (void)close(replica->pace.fd);
-    }
-    uv_close((uv_handle_t *)replica->check, replica_on_closed);
-    uv_close((uv_handle_t *)replica->idle, replica_on_closed);
-    uv_close((uv_handle_t *)replica->timer, replica_on_closed);
-    replica->durable_async = NULL;
+    uv_close((uv_handle_t *)replica->log.durable_async, replica_on_closed);
+    replica_pace_close(replica);
+    uv_close((uv_handle_t *)replica->loop.check, replica_on_closed);
+    uv_close((uv_handle_t *)replica->loop.idle, replica_on_closed);
+    uv_close((uv_handle_t *)replica->loop.timer, replica_on_closed);
+    replica->log.durable_async = NULL;
 }
 
 void replica_stop(struct replica *replica)
@@ -749,7 +740,7 @@ void replica_stop(struct replica *replica)
         replica_session_stop(replica);
         replica_operator_stop(replica);
     } while (replica_write_pending(replica) || replica_read_pending(replica) ||
-             replica_session_pending(replica) || !TAILQ_EMPTY(&replica->requests));
+             replica_session_pending(replica) || !TAILQ_EMPTY(&replica->operators.requests));
     (void)replica_apply_flush(replica); /* Failed: the next start applies the log again. */
     replica_snapshot_stop(replica);
     peers_free(replica->peers);
@@ -766,18 +757,15 @@ void replica_free(struct replica *replica)
     }
     replica_stop(replica);
     raft_free(replica->raft);
-    snapshot_dir_close(replica->snapshots);
+    replica_snapshot_deinit(replica);
     store_close(replica->store);
-    session_timers_free(replica->timers);
+    replica_session_deinit(replica);
     replica_failure_report_deinit(replica);
-    buffer_deinit(&replica->journal.notes);
-    buffer_deinit(&replica->journal.heard);
-    buffer_deinit(&replica->remote_bytes);
+    replica_journal_deinit(replica);
+    replica_write_deinit(replica);
     buffer_deinit(&replica->scratch);
     buffer_deinit(&replica->command);
-    free(replica->remote);
     free(replica->entries);
-    free(replica->batch);
     free(replica);
 }
 
@@ -834,11 +822,11 @@ void replica_stats(const struct replica *replica, struct replica_stats *out)
 
     out->term = raft_term_now(replica->raft);
     out->commit_index = raft_commit_index(replica->raft);
-    out->applied_index = replica->applied_index;
+    out->applied_index = replica->apply.index;
     out->last_index = raft_last_index(replica->raft);
     out->log_bytes = wal_disk_bytes(replica->wal);
     out->log_pending_bytes = wal_pending_bytes(replica->wal);
-    out->log_full = atomic_load(&replica->log_full);
+    out->log_full = atomic_load(&replica->log.full);
     wal_stats(replica->wal, &log);
     out->log_sync_us_max = log.sync_us_max;
     out->state = replica->role == RAFT_LEADER     ? "Leader"

@@ -24,8 +24,8 @@ enum {
 
 bool replica_apply_pending(const struct replica *replica)
 {
-    return replica->apply_index > replica->applied_index && !replica->apply_stalled &&
-           !replica->apply_held;
+    return replica->apply_index > replica->apply.index && !replica->apply.stalled &&
+           !replica->apply.held;
 }
 
 void replica_apply_unknown(raft_index index, const struct command_result *result)
@@ -47,7 +47,7 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
     size_t bytes = 0;
 
     observer.context = replica;
-    for (raft_index index = replica->applied_index + 1; index <= last; index++) {
+    for (raft_index index = replica->apply.index + 1; index <= last; index++) {
         struct replica_proposal *proposal = replica_write_at(replica, index);
         struct command_result ignored;
         struct raft_entry entry;
@@ -76,7 +76,7 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
                 return rc;
             }
         }
-        replica->applied_term = entry.term;
+        replica->apply.term = entry.term;
         *reached = index;
         bytes += entry.size;
         if (bytes + answers->size > REPLICA_TURN_APPLY_BYTES_MAX) {
@@ -84,7 +84,7 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
         }
     }
     replica_metrics_applying(replica, &run, SLICE_EMPTY);
-    replica->applying.bytes += bytes;
+    replica->apply.batch.bytes += bytes;
     return txn->changes.failed ? STORE_ENOMEM : txn->failure;
 }
 
@@ -93,16 +93,16 @@ void replica_apply_failed(struct replica *replica, int rc, uint64_t now_ms)
     if (rc != STORE_EFULL && rc != STORE_ENOMEM) {
         replica_fatal("the state cannot be written: %s", store_strerror(rc));
     }
-    if (!replica->apply_failed) {
-        replica->apply_failed_ms = now_ms;
+    if (!replica->apply.failed) {
+        replica->apply.failed_ms = now_ms;
         log_write(LOG_ERROR, REPLICA_LOG,
                   "the state cannot be written until there is space: %s. Free disk space or raise "
                   "limits.state_max_size",
                   store_strerror(rc));
     }
-    replica->apply_failed = true;
-    replica->apply_stalled = true;
-    replica->apply_retry_ms = now_ms + REPLICA_STALL_RETRY_MS;
+    replica->apply.failed = true;
+    replica->apply.stalled = true;
+    replica->apply.retry_ms = now_ms + REPLICA_STALL_RETRY_MS;
 }
 
 void replica_apply_replace_failed(struct replica *replica, int rc, uint64_t start_ms)
@@ -112,15 +112,15 @@ void replica_apply_replace_failed(struct replica *replica, int rc, uint64_t star
 
     replica_apply_failed(replica, rc, now_ms);
     if (took_ms > REPLICA_STALL_RETRY_MS / REPLACE_REST_FACTOR) {
-        replica->apply_retry_ms = now_ms + REPLACE_REST_FACTOR * took_ms;
+        replica->apply.retry_ms = now_ms + REPLACE_REST_FACTOR * took_ms;
     }
 }
 
 void replica_apply_succeeded(struct replica *replica)
 {
-    if (replica->apply_failed) {
+    if (replica->apply.failed) {
         log_write(LOG_INFO, REPLICA_LOG, "there is space again, the state is written");
-        replica->apply_failed = false;
+        replica->apply.failed = false;
     }
 }
 
@@ -128,7 +128,7 @@ void replica_apply_succeeded(struct replica *replica)
  * entry has replaced it. */
 static void replica_apply_answer(struct replica *replica, raft_index first, raft_index last)
 {
-    for (raft_index index = first; index <= last && replica->logged_count > 0; index++) {
+    for (raft_index index = first; index <= last && replica->writes.logged_count > 0; index++) {
         replica_write_applied(replica, index, raft_term_at(replica->raft, index));
     }
     replica_write_complete(replica);
@@ -137,17 +137,17 @@ static void replica_apply_answer(struct replica *replica, raft_index first, raft
 /* Commits the transaction, or drops it if `rc` is an error. */
 static int replica_apply_end(struct replica *replica, int rc)
 {
-    struct replica_applying *applying = &replica->applying;
+    struct replica_applying *applying = &replica->apply.batch;
 
     applying->open = false;
-    if (rc == STORE_OK && replica->applied_index > applying->index) {
-        rc = store_applied_set(&applying->txn, replica->applied_term, replica->applied_index);
+    if (rc == STORE_OK && replica->apply.index > applying->index) {
+        rc = store_applied_set(&applying->txn, replica->apply.term, replica->apply.index);
         rc = rc != STORE_OK ? rc : store_write_commit(&applying->txn);
     }
     store_write_abort(&applying->txn); /* No effect after a commit. */
     if (rc != STORE_OK) {
-        replica->applied_index = applying->index;
-        replica->applied_term = applying->term;
+        replica->apply.index = applying->index;
+        replica->apply.term = applying->term;
         replica_apply_failed(replica, rc, replica_now_ms(replica));
     }
     return rc;
@@ -155,19 +155,19 @@ static int replica_apply_end(struct replica *replica, int rc)
 
 int replica_apply_flush(struct replica *replica)
 {
-    return replica->applying.open ? replica_apply_end(replica, STORE_OK) : STORE_OK;
+    return replica->apply.batch.open ? replica_apply_end(replica, STORE_OK) : STORE_OK;
 }
 
 static int replica_apply_begin(struct replica *replica, uint64_t now_ms)
 {
-    struct replica_applying *applying = &replica->applying;
+    struct replica_applying *applying = &replica->apply.batch;
 
     if (applying->open) {
         applying->open = false; /* Nobody may commit half a command. */
         return STORE_OK;
     }
-    *applying = (struct replica_applying){.index = replica->applied_index,
-                                          .term = replica->applied_term,
+    *applying = (struct replica_applying){.index = replica->apply.index,
+                                          .term = replica->apply.term,
                                           .due_ms = now_ms + APPLY_OPEN_MS_MAX};
     return store_write_begin(replica->store, &applying->txn);
 }
@@ -176,23 +176,23 @@ static int replica_apply_begin(struct replica *replica, uint64_t now_ms)
  * log keeps nothing to apply again. */
 static bool replica_apply_may_stay_open(const struct replica *replica)
 {
-    return !replica->space.low && !replica->apply_failed && replica->options.data_dir != NULL &&
-           replica->applying.bytes < APPLY_OPEN_BYTES_MAX &&
-           replica->applying.txn.kv_pages < APPLY_OPEN_PAGES_MAX &&
-           (replica->applying.txn.tables_written & ~(uint64_t)APPLY_LOOP_TABLES) == 0;
+    return !replica->space.low && !replica->apply.failed && replica->options.data_dir != NULL &&
+           replica->apply.batch.bytes < APPLY_OPEN_BYTES_MAX &&
+           replica->apply.batch.txn.kv_pages < APPLY_OPEN_PAGES_MAX &&
+           (replica->apply.batch.txn.tables_written & ~(uint64_t)APPLY_LOOP_TABLES) == 0;
 }
 
 void replica_apply(struct replica *replica)
 {
     const uint64_t now_ms = replica_now_ms(replica);
-    const raft_index before = replica->applied_index;
+    const raft_index before = replica->apply.index;
     raft_index last = replica->apply_index;
     raft_index reached = before;
     struct buffer answers = {0};
     int rc;
 
-    if (replica->apply_stalled && now_ms >= replica->apply_retry_ms) {
-        replica->apply_stalled = false;
+    if (replica->apply.stalled && now_ms >= replica->apply.retry_ms) {
+        replica->apply.stalled = false;
     }
     if (!replica_apply_pending(replica)) {
         replica_session_applied(replica);
@@ -205,14 +205,14 @@ void replica_apply(struct replica *replica)
 
     rc = replica_apply_begin(replica, now_ms);
     if (rc == STORE_OK) {
-        rc = replica_apply_batch(replica, &replica->applying.txn, last, &answers, &reached);
+        rc = replica_apply_batch(replica, &replica->apply.batch.txn, last, &answers, &reached);
     }
-    struct store_txn noted = store_changes_take(&replica->applying.txn);
+    struct store_txn noted = store_changes_take(&replica->apply.batch.txn);
 
-    replica->applied_index = reached;
-    replica->applying.open =
+    replica->apply.index = reached;
+    replica->apply.batch.open =
         rc == STORE_OK && reached > before && replica_apply_may_stay_open(replica);
-    if (!replica->applying.open && replica_apply_end(replica, rc) != STORE_OK) {
+    if (!replica->apply.batch.open && replica_apply_end(replica, rc) != STORE_OK) {
         buffer_deinit(&answers);
         store_changes_free(&noted);
         return;
@@ -235,7 +235,7 @@ void replica_apply(struct replica *replica)
     replica_apply_answer(replica, before + 1, reached);
     buffer_deinit(&answers);
     store_changes_free(&noted);
-    replica->reads_dirty = true;
+    replica_read_recheck(replica);
     replica_session_applied(replica);
     replica_read_turn(replica);
     if (replica->options.data_dir == NULL && reached > REPLICA_TURN_APPLY_MAX) {
@@ -244,4 +244,34 @@ void replica_apply(struct replica *replica)
         /* With -dev nobody needs applied entries: there are no followers and no restart. */
         (void)wal_trim(replica->wal, reached - REPLICA_TURN_APPLY_MAX, message);
     }
+}
+
+void replica_apply_advance(struct replica *replica, raft_index index, raft_term term)
+{
+    replica->apply.index = index;
+    replica->apply.term = term;
+}
+
+void replica_apply_hold(struct replica *replica, bool held)
+{
+    replica->apply.held = held;
+}
+
+void replica_apply_postpone(struct replica *replica)
+{
+    replica->apply.stalled = true;
+    replica->apply.retry_ms = replica_now_ms(replica) + REPLICA_STALL_RETRY_MS;
+}
+
+int replica_apply_open(struct replica *replica, struct errmsg *err)
+{
+    struct store_txn txn;
+    int rc = store_read_begin(replica->store, &txn);
+
+    if (rc == STORE_OK) {
+        rc = store_applied_get(&txn, &replica->apply.term, &replica->apply.index);
+        store_read_end(&txn);
+    }
+    return rc == STORE_OK ? 0
+                          : errmsg_set(err, rc, "cannot read the state: %s", store_strerror(rc));
 }

@@ -125,7 +125,7 @@ static void autopilot_watch_all(struct replica *replica, uint64_t now_ms)
 
 void replica_autopilot_turn(struct replica *replica, uint64_t now_ms)
 {
-    if (replica->role != RAFT_LEADER || replica->timers_term != replica->term) {
+    if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term) {
         replica->autopilot.term = 0;
         return;
     }

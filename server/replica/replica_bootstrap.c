@@ -153,7 +153,7 @@ static bool bootstrap_is_chosen_by(const struct replica *replica, const struct m
     const struct replica_peer_status *peer_status =
         replica_peer_status_of(replica, peers_id(&member->id));
 
-    return member->self ? replica->choice == replica->id
+    return member->self ? replica->peer_statuses.choice == replica->id
                         : replica_peer_status_is_recent(replica, peer_status) &&
                               peer_status->said.choice == replica->id;
 }

@@ -85,12 +85,12 @@ static bool cluster_learn(struct replica *replica)
     if (rc != STORE_OK) {
         return false; /* The next turn tries again. */
     }
-    rc = cluster_id_get(&txn, &replica->cluster_id);
+    rc = cluster_id_get(&txn, &replica->cluster.id);
     store_read_end(&txn);
     if (rc != STORE_OK) {
         return false;
     }
-    uuid_format(&replica->cluster_id, text);
+    uuid_format(&replica->cluster.id, text);
     log_write(LOG_INFO, REPLICA_LOG, "the cluster's id is %s", text);
     cluster_write(replica, text);
     return true;
@@ -101,9 +101,9 @@ int replica_cluster_open(struct replica *replica, struct errmsg *err)
     int rc = 0;
 
     if (replica->options.data_dir != NULL) {
-        rc = cluster_read(replica, &replica->cluster_id, err);
+        rc = cluster_read(replica, &replica->cluster.id, err);
     }
-    if (rc == 0 && uuid_is_zero(&replica->cluster_id)) {
+    if (rc == 0 && uuid_is_zero(&replica->cluster.id)) {
         (void)cluster_learn(replica);
     }
     return rc;
@@ -127,7 +127,7 @@ static bool cluster_is_ready(const struct replica *replica)
 
 void replica_cluster_start(struct replica *replica, struct buffer *out)
 {
-    if (uuid_is_zero(&replica->cluster_id) && replica->cluster_term < replica->term &&
+    if (uuid_is_zero(&replica->cluster.id) && replica->cluster.term < replica->term &&
         cluster_is_ready(replica)) {
         const struct uuid id = random_uuid();
 
@@ -142,27 +142,27 @@ static void cluster_on_proposed(void *context, enum replica_error error,
 
     (void)result; /* If two ids were proposed, the first one counts. */
     if (error != REPLICA_OK) {
-        replica->cluster_term = 0; /* The next turn of a leader tries again. */
+        replica->cluster.term = 0; /* The next turn of a leader tries again. */
     }
 }
 
 void replica_cluster_turn(struct replica *replica)
 {
-    if (!uuid_is_zero(&replica->cluster_id)) {
+    if (!uuid_is_zero(&replica->cluster.id)) {
         return;
     }
     if (cluster_learn(replica)) {
-        peers_cluster_id(replica->peers, &replica->cluster_id);
-        membership_cluster_id(replica->membership, &replica->cluster_id);
+        peers_cluster_id(replica->peers, &replica->cluster.id);
+        membership_cluster_id(replica->membership, &replica->cluster.id);
         return;
     }
-    if (replica->role != RAFT_LEADER || replica->timers_term != replica->term) {
+    if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term) {
         return;
     }
     buffer_clear(&replica->command);
     replica_cluster_start(replica, &replica->command);
     if (replica->command.size > 0 && !replica->command.failed) {
-        replica->cluster_term = replica->term;
+        replica->cluster.term = replica->term;
         replica_propose(replica, buffer_slice(&replica->command), cluster_on_proposed, replica);
     }
 }

@@ -16,17 +16,17 @@ static_assert(REPLICA_SLOW_SYNC_MS >= 10, "what is said to be slow is slow on an
 void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size_t bytes)
 {
     struct replica *replica = context;
-    struct replica_slow_disk *slow = &replica->slow;
+    struct replica_slow_disk *slow = &replica->disk.slow;
 
     (void)entries;
     (void)bytes;
     metrics_time_ns(replica->options.metrics, METRIC_WAL_FSYNC, sync_us * 1000);
-    if (atomic_load(&replica->leads)) {
+    if (atomic_load(&replica->metrics.leads)) {
         metrics_time_ns(replica->options.metrics, METRIC_RAFT_LEADER_DISPATCH_LOG, sync_us * 1000);
     }
-    const uint64_t before_us = atomic_load(&replica->sync_us);
+    const uint64_t before_us = atomic_load(&replica->disk.sync_us);
 
-    atomic_store(&replica->sync_us, before_us == 0 ? sync_us : (3 * before_us + sync_us) / 4);
+    atomic_store(&replica->disk.sync_us, before_us == 0 ? sync_us : (3 * before_us + sync_us) / 4);
     slow->count++;
     slow->sum_us += sync_us;
     if (slow->count < REPLICA_SLOW_SYNCS) {
@@ -71,7 +71,7 @@ void replica_disk_turn(struct replica *replica, uint64_t now_ms)
     const uint64_t limit_ms = replica->options.disk_stall_timeout_ms;
     const uint64_t age_ms = wal_oldest_us(replica->wal) / 1000;
 
-    if (limit_ms == 0 || age_ms < limit_ms || atomic_load(&replica->log_full)) {
+    if (limit_ms == 0 || age_ms < limit_ms || atomic_load(&replica->log.full)) {
         if (disk->stalled) {
             log_write(LOG_INFO, REPLICA_LOG, "the disk of the Raft log answers again");
         }

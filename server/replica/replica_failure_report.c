@@ -40,27 +40,28 @@ static bool failure_report_replace(struct buffer *ids, struct slice with)
 void replica_report_failures(struct replica *replica, struct slice ids)
 {
     assert(message_failure_report_valid(ids));
-    if (slice_equal(buffer_slice(&replica->failed_ids), ids) ||
-        !failure_report_replace(&replica->failed_ids, ids)) {
+    if (slice_equal(buffer_slice(&replica->failure_reports.failed_ids), ids) ||
+        !failure_report_replace(&replica->failure_reports.failed_ids, ids)) {
         return;
     }
-    replica->failure_report_sent_ms = replica_now_ms(replica);
+    replica->failure_reports.sent_ms = replica_now_ms(replica);
     peers_send_all(replica->peers, MESSAGE_FAILURE_REPORT, ids);
     replica_wake(replica); /* The turn writes it to the peers at its end. */
 }
 
 void replica_failure_report_turn(struct replica *replica, uint64_t now_ms)
 {
-    if (duration_since_ms(replica->failure_report_sent_ms, now_ms) >= REPLICA_FAILURE_REPORT_MS) {
-        replica->failure_report_sent_ms = now_ms;
-        peers_send_all(replica->peers, MESSAGE_FAILURE_REPORT, buffer_slice(&replica->failed_ids));
+    if (duration_since_ms(replica->failure_reports.sent_ms, now_ms) >= REPLICA_FAILURE_REPORT_MS) {
+        replica->failure_reports.sent_ms = now_ms;
+        peers_send_all(replica->peers, MESSAGE_FAILURE_REPORT,
+                       buffer_slice(&replica->failure_reports.failed_ids));
     }
 }
 
 void replica_failure_report_announce_to(struct replica *replica, raft_id id)
 {
     (void)peers_send(replica->peers, id, MESSAGE_FAILURE_REPORT,
-                     buffer_slice(&replica->failed_ids));
+                     buffer_slice(&replica->failure_reports.failed_ids));
 }
 
 /* --- others --- */
@@ -84,13 +85,13 @@ static struct replica_reporter *failure_report_slot(struct replica *replica, raf
     struct replica_reporter *slot = NULL;
 
     for (size_t i = 0; i < RAFT_SERVERS_MAX; i++) {
-        if (replica->reporters[i].id == id) {
-            return &replica->reporters[i];
+        if (replica->failure_reports.reporters[i].id == id) {
+            return &replica->failure_reports.reporters[i];
         }
-        if (slot == NULL || replica->reporters[i].id == 0) {
-            slot = failure_report_is_server(replica, replica->reporters[i].id)
+        if (slot == NULL || replica->failure_reports.reporters[i].id == 0) {
+            slot = failure_report_is_server(replica, replica->failure_reports.reporters[i].id)
                        ? slot
-                       : &replica->reporters[i];
+                       : &replica->failure_reports.reporters[i];
         }
     }
     if (slot != NULL) {
@@ -132,11 +133,12 @@ size_t replica_failure_reporters(const struct replica *replica, const struct uui
         }
         ++*voters;
         if (id == replica->id) {
-            count += failure_report_has(&replica->failed_ids, member);
+            count += failure_report_has(&replica->failure_reports.failed_ids, member);
         } else if (replica_peer_status_is_recent(replica, replica_peer_status_of(replica, id))) {
             for (size_t k = 0; k < RAFT_SERVERS_MAX; k++) {
-                count += replica->reporters[k].id == id &&
-                         failure_report_has(&replica->reporters[k].failed_ids, member);
+                count +=
+                    replica->failure_reports.reporters[k].id == id &&
+                    failure_report_has(&replica->failure_reports.reporters[k].failed_ids, member);
             }
         }
         if (names != NULL && count > before) {
@@ -149,8 +151,8 @@ size_t replica_failure_reporters(const struct replica *replica, const struct uui
 
 void replica_failure_report_deinit(struct replica *replica)
 {
-    buffer_deinit(&replica->failed_ids);
+    buffer_deinit(&replica->failure_reports.failed_ids);
     for (size_t i = 0; i < RAFT_SERVERS_MAX; i++) {
-        buffer_deinit(&replica->reporters[i].failed_ids);
+        buffer_deinit(&replica->failure_reports.reporters[i].failed_ids);
     }
 }

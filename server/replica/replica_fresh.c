@@ -65,11 +65,11 @@ static int fresh_write(const struct replica *replica, const char *path, struct e
     if (fd < 0) {
         return errmsg_set_errno(err, STORE_EIO, "cannot create %.300s", path);
     }
-    for (size_t i = 0; i < replica->fresh_chosen_count; i++) {
+    for (size_t i = 0; i < replica->fresh.chosen_count; i++) {
         size += snprintf(text + size, sizeof(text) - (size_t)size, "%016" PRIx64 "\n",
-                         replica->fresh_chosen[i]);
+                         replica->fresh.chosen[i]);
     }
-    if (replica->fresh_voted) {
+    if (replica->fresh.voted) {
         size += snprintf(text + size, sizeof(text) - (size_t)size, "%s", fresh_voted_text);
     }
     assert((size_t)size < sizeof(text));
@@ -91,10 +91,10 @@ static void fresh_read(struct replica *replica, const char *path)
         const size_t digits = strspn(line, "0123456789abcdef");
 
         if (digits == 16 && line[digits] == '\n' &&
-            replica->fresh_chosen_count < FRESH_CHOSEN_MAX) {
-            replica->fresh_chosen[replica->fresh_chosen_count++] = strtoull(line, NULL, 16);
+            replica->fresh.chosen_count < FRESH_CHOSEN_MAX) {
+            replica->fresh.chosen[replica->fresh.chosen_count++] = strtoull(line, NULL, 16);
         }
-        replica->fresh_voted = replica->fresh_voted || strcmp(line, fresh_voted_text) == 0;
+        replica->fresh.voted = replica->fresh.voted || strcmp(line, fresh_voted_text) == 0;
     }
     if (file != NULL) {
         (void)fclose(file); /* Only read from. */
@@ -125,17 +125,17 @@ int replica_fresh_open(struct replica *replica, const struct raft_state *state, 
     fresh_path(replica, path);
     if (access(path, F_OK) == 0) {
         fresh_read(replica, path);
-        if (replica->fresh_voted && state->last_index > 0) {
-            replica->fresh_voted = false;
+        if (replica->fresh.voted && state->last_index > 0) {
+            replica->fresh.voted = false;
             fresh_remove(replica);
             return 0;
         }
-        replica->fresh = true;
-        if (!replica->fresh_voted) {
+        replica->fresh.active = true;
+        if (!replica->fresh.voted) {
             return 0;
         }
         /* The vote was lost with the restart: the server that was chosen asks again. */
-        replica->fresh_voted = false;
+        replica->fresh.voted = false;
         return fresh_write(replica, path, err);
     }
     if (errno != ENOENT) {
@@ -144,14 +144,14 @@ int replica_fresh_open(struct replica *replica, const struct raft_state *state, 
     if (state->last_index > 0) {
         return 0;
     }
-    replica->fresh = true;
+    replica->fresh.active = true;
     return fresh_write(replica, path, err);
 }
 
 void replica_fresh_end(struct replica *replica)
 {
-    if (replica->fresh) {
-        replica->fresh = false;
+    if (replica->fresh.active) {
+        replica->fresh.active = false;
         fresh_remove(replica);
     }
 }
@@ -170,8 +170,8 @@ int replica_fresh_forget(const struct replica *replica, struct errmsg *err)
 
 static bool fresh_has_chosen(const struct replica *replica, raft_id id)
 {
-    for (size_t i = 0; i < replica->fresh_chosen_count; i++) {
-        if (replica->fresh_chosen[i] == id) {
+    for (size_t i = 0; i < replica->fresh.chosen_count; i++) {
+        if (replica->fresh.chosen[i] == id) {
             return true;
         }
     }
@@ -183,14 +183,14 @@ void replica_fresh_chose(struct replica *replica, raft_id id)
     char path[FRESH_PATH_BYTES_MAX];
     struct errmsg err;
 
-    if (!replica->fresh || fresh_has_chosen(replica, id)) {
+    if (!replica->fresh.active || fresh_has_chosen(replica, id)) {
         return;
     }
-    if (replica->fresh_chosen_count == FRESH_CHOSEN_MAX) {
+    if (replica->fresh.chosen_count == FRESH_CHOSEN_MAX) {
         /* The last one chosen has not made a cluster either: forget it. */
-        replica->fresh_chosen_count--;
+        replica->fresh.chosen_count--;
     }
-    replica->fresh_chosen[replica->fresh_chosen_count++] = id;
+    replica->fresh.chosen[replica->fresh.chosen_count++] = id;
     fresh_path(replica, path);
     if (fresh_write(replica, path, &err) != 0) {
         log_write(LOG_WARN, REPLICA_LOG, "%s", err.text);
@@ -211,8 +211,8 @@ static void fresh_vote(struct replica *replica)
     char path[FRESH_PATH_BYTES_MAX];
     struct errmsg err;
 
-    replica->fresh = false;
-    replica->fresh_voted = true;
+    replica->fresh.active = false;
+    replica->fresh.voted = true;
     fresh_path(replica, path);
     if (fresh_write(replica, path, &err) != 0) {
         log_write(LOG_WARN, REPLICA_LOG, "%s", err.text);
@@ -221,7 +221,7 @@ static void fresh_vote(struct replica *replica)
 
 bool replica_fresh_takes(struct replica *replica, const struct raft_message *message)
 {
-    if (!replica->fresh) {
+    if (!replica->fresh.active) {
         return true;
     }
     switch (message->type) {
@@ -246,29 +246,29 @@ bool replica_fresh_takes(struct replica *replica, const struct raft_message *mes
 
 bool replica_fresh_sends(const struct replica *replica, const struct raft_message *message)
 {
-    return !replica->fresh ||
+    return !replica->fresh.active ||
            (message->type != RAFT_PRE_VOTE_REQUEST && message->type != RAFT_VOTE_REQUEST);
 }
 
 void replica_fresh_heard(struct replica *replica, const struct raft_message *message)
 {
-    if (replica->fresh_voted && replica->apply_index > 0) {
-        replica->fresh_voted = false;
+    if (replica->fresh.voted && replica->apply_index > 0) {
+        replica->fresh.voted = false;
         fresh_remove(replica);
     }
-    if (!replica->fresh || message->type != RAFT_APPEND_REQUEST ||
+    if (!replica->fresh.active || message->type != RAFT_APPEND_REQUEST ||
         message->term != raft_term_now(replica->raft)) {
         return;
     }
-    if (replica->fresh_term != message->term) {
-        replica->fresh_term = message->term;
-        replica->fresh_index = message->commit_index;
+    if (replica->fresh.term != message->term) {
+        replica->fresh.term = message->term;
+        replica->fresh.index = message->commit_index;
     }
-    if (replica->apply_index >= replica->fresh_index &&
-        raft_term_at(replica->raft, replica->apply_index) == replica->fresh_term) {
+    if (replica->apply_index >= replica->fresh.index &&
+        raft_term_at(replica->raft, replica->apply_index) == replica->fresh.term) {
         log_write(LOG_INFO, REPLICA_LOG, "caught up with the cluster: index=%llu term=%llu",
                   (unsigned long long)replica->apply_index,
-                  (unsigned long long)replica->fresh_term);
+                  (unsigned long long)replica->fresh.term);
         replica_fresh_end(replica);
     }
 }

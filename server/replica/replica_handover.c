@@ -47,33 +47,33 @@ int replica_transfer(struct replica *replica, bool short_too)
 
 void replica_hand_over(struct replica *replica, void (*done)(void *context), void *context)
 {
-    assert(replica->hand_over_done == NULL);
-    replica->hand_over_done = done;
-    replica->hand_over_context = context;
-    replica->hand_over_ms = replica_clock_ms(replica);
+    assert(replica->hand_over.done == NULL);
+    replica->hand_over.done = done;
+    replica->hand_over.context = context;
+    replica->hand_over.deadline_ms = replica_clock_ms(replica);
     if (replica->role == RAFT_LEADER && replica_transfer(replica, true) == RAFT_OK) {
-        replica->handing_over = true;
-        replica->hand_over_ms += REPLICA_HAND_OVER_MS;
+        replica->hand_over.started = true;
+        replica->hand_over.deadline_ms += REPLICA_HAND_OVER_MS;
     } /* Else there is nobody to hand over to. */
     replica_wake(replica);
 }
 
 void replica_hand_over_check(struct replica *replica, uint64_t now_ms)
 {
-    void (*done)(void *context) = replica->hand_over_done;
+    void (*done)(void *context) = replica->hand_over.done;
 
     if (done == NULL) {
         return;
     }
-    if (replica->handing_over && replica->role != RAFT_LEADER && replica->leader != 0) {
+    if (replica->hand_over.started && replica->role != RAFT_LEADER && replica->leader != 0) {
         /* The other servers ask this one until they hear of the new leader. Go on answering for a
          * moment, and tell them whom to ask. */
-        replica->handing_over = false;
-        replica->hand_over_ms = now_ms + REPLICA_LINGER_MS;
+        replica->hand_over.started = false;
+        replica->hand_over.deadline_ms = now_ms + REPLICA_LINGER_MS;
     }
-    if (now_ms < replica->hand_over_ms) {
+    if (now_ms < replica->hand_over.deadline_ms) {
         return;
     }
-    replica->hand_over_done = NULL;
-    done(replica->hand_over_context);
+    replica->hand_over.done = NULL;
+    done(replica->hand_over.context);
 }

@@ -201,7 +201,6 @@ struct replica_watched {
     uint64_t fresh_ms; /* since when it is fresh; 0: it is not */
 };
 
-/* replica_metrics.c */
 struct replica;
 /* What a leader measures of one follower: how long it takes to answer, one request at a time. */
 struct replica_follower {
@@ -237,8 +236,10 @@ struct replica_slow_disk {
 
 /* A disk that has stopped answering. */
 struct replica_disk {
-    bool suspected; /* one sweep found the oldest log write too old */
-    bool stalled;   /* so did the next one */
+    atomic_uint_least64_t sync_us; /* average sync time; the log writer thread updates it */
+    struct replica_slow_disk slow; /* used only by the log writer thread */
+    bool suspected;                /* one sweep found the oldest log write too old */
+    bool stalled;                  /* so did the next one */
     /* No server takes over, and nothing was committed for a while: writes are refused. */
     bool helpless;
     raft_index commit_index; /* when the stall was suspected */
@@ -261,7 +262,6 @@ struct replica_reporter {
     struct buffer failed_ids; /* node ids, ascending */
 };
 
-/* replica_space.c */
 struct replica_space {
     uint64_t checked_ms;
     size_t unchecked_bytes;   /* of writes since then */
@@ -277,7 +277,6 @@ struct replica_space {
     bool alone_logged; /* that no server can take over */
 };
 
-/* replica_journal.c */
 struct replica_sender {
     uint64_t hash;   /* of its address and agent */
     uint64_t window; /* in which it has sent `count` commands */
@@ -315,7 +314,6 @@ struct replica_pace {
     size_t expected;     /* writes, if all who were answered come back */
     uint64_t since_ns;   /* the first of them waits */
     uint64_t stirred_ns; /* when one last came, or a batch was answered */
-    uint64_t reads_ns;   /* until when new reads wait behind a question for many; 0: they do not */
     bool busy;           /* the last batch followed hard on the one before */
     uint64_t answers;
     struct replica_paced servers[RAFT_SERVERS_MAX]; /* in the configuration's order */
@@ -340,163 +338,246 @@ struct replica_remote_batch {
     size_t size;
 };
 
-struct replica {
-    struct replica_options options;
-    struct membership *membership; /* NULL before replica_start */
-    struct store *store;
-    struct uuid cluster_id; /* zero: none is known yet */
-    struct raft *raft;
-    struct wal *wal;
-    struct peers *peers;
-    raft_id id;
-    bool expect_logged; /* that a member's bootstrap_expect differs */
-    bool stopping;
-    bool in_turn;
-    bool fresh;                             /* replica_fresh.c: it does not vote yet */
-    raft_term fresh_term;                   /* of the leader that it hears */
-    raft_index fresh_index;                 /* what was committed when it first heard it */
-    raft_id fresh_chosen[FRESH_CHOSEN_MAX]; /* whom it chose to make a new cluster */
-    size_t fresh_chosen_count;
-    bool fresh_voted; /* it voted for one of them, and has no entry yet: the file is kept */
-    bool recovered;   /* replica_recover.c: the log has a new configuration */
-    struct raft_configuration recovered_before; /* in force if that is taken back */
-
-    uv_async_t *durable_async;
-    atomic_uint_least64_t durable_sequence; /* set by the log writer, read by the loop */
-    atomic_uint_least64_t sync_us;          /* the same: see replica_condition */
-    atomic_bool log_full;
-    atomic_bool leads; /* as `role` has it: for the log writer */
-    struct replica_follower followers[RAFT_SERVERS_MAX];
-    struct replica_slow_disk slow; /* the log writer's */
-    struct replica_disk disk;
+/* The event loop's handles, and the clock. replica.c owns this. */
+struct replica_loop {
     uv_check_t *check;
-    uv_idle_t *idle; /* active while the next turn has work: keeps the loop from sleeping */
+    uv_idle_t *idle; /* active while replica_turn has work, so that the loop does not sleep */
     uv_timer_t *timer;
-    uint64_t seen_ms; /* the clock when it was last looked at; 0: never */
-    /* What CLOCK_BOOTTIME was ahead of CLOCK_MONOTONIC at the start, and is more ahead now. */
-    int64_t boottime_ahead_ns;
-    uint64_t suspended_ms;
+    bool in_turn; /* replica_turn is running */
+    uint64_t last_sweep_ms;
+    uint64_t seen_ms;          /* when the clock was last read; 0 if never */
+    int64_t boottime_ahead_ns; /* CLOCK_BOOTTIME minus CLOCK_MONOTONIC at startup */
+    uint64_t suspended_ms;     /* how long the machine has been suspended since startup */
+};
 
-    void (*hand_over_done)(void *context); /* NULL: nobody waits for it */
-    void *hand_over_context;
-    bool handing_over;
-    uint64_t hand_over_ms; /* when it is over, or given up */
+/* What the log writer thread reports to the event loop. replica.c owns this. */
+struct replica_log {
+    uv_async_t *durable_async;
+    atomic_uint_least64_t durable_sequence; /* the last write that is on disk */
+    atomic_bool full;                       /* the log cannot grow */
+    uint64_t next_read_error_ms;            /* earliest time to log another failed read */
+};
 
-    /* What the core last said. */
-    raft_index apply_index;
-    uint64_t raft_deadline_ms;
-    enum raft_role role;
-    raft_id leader;
-    uint64_t term;
-    bool leader_changed; /* role, leader or term changed, or the link to the leader broke */
+/* Progress of applying committed entries to the store. */
+struct replica_apply {
+    raft_index index; /* the last applied entry */
+    raft_term term;
+    bool held;          /* a worker thread writes the store, so the loop applies nothing */
+    bool stalled;       /* nothing is applied before retry_ms */
+    bool failed;        /* the last attempt ran out of space */
+    uint64_t failed_ms; /* when the current run of failures began */
+    uint64_t retry_ms;
+    struct replica_applying batch;
+};
 
-    raft_index applied_index;
-    uint64_t applied_term;
-    bool apply_stalled;       /* until apply_retry_ms */
-    bool apply_failed;        /* the last try found no space */
-    uint64_t apply_failed_ms; /* when the first failed try in a row was made */
-    uint64_t apply_retry_ms;
-    uint64_t log_unread_log_ms; /* no entry that cannot be read is logged before */
-    uint64_t sessions_held_ms;  /* since when no session is ended; 0: they are */
-    struct replica_space space;
-    struct replica_pace pace;
-    struct replica_applying applying;
-    struct replica_journal journal;
-    struct replica_peer_status peer_statuses[PEERS_MAX];
-    size_t peer_status_count;
-    struct message_peer_status peer_status_announced; /* to the others */
-    uint64_t peer_status_announced_ms;                /* when that was last done */
-    struct buffer failed_ids;                         /* by this server; as an accuser's */
-    uint64_t failure_report_sent_ms;                  /* to the others */
-    struct replica_reporter reporters[RAFT_SERVERS_MAX];
-    raft_id choice; /* whom this server would have make the first configuration; 0: nobody */
-    uint64_t choose_from_ms; /* no other choice is made before */
-
+/* Writes that are in progress. */
+struct replica_writes {
+    /* Each write of a local client is in the list that matches its state. */
     TAILQ_HEAD(replica_proposals, replica_proposal) queued;
     TAILQ_HEAD(, replica_proposal) sent;
     TAILQ_HEAD(, replica_proposal) logged[REPLICA_BUCKETS];
     TAILQ_HEAD(, replica_proposal) completed;
     size_t queued_bytes;
     size_t queued_count;
-    uint64_t leader_changed_ms;
     size_t logged_count;
+    uint64_t leader_changed_ms;
 
+    /* Commands that other servers have forwarded to this leader. */
     struct replica_remote_batch *remote;
     size_t remote_count;
     size_t remote_capacity;
     struct buffer remote_bytes;
-    bool local_first; /* local and forwarded commands take turns in going first */
+    bool local_first; /* alternates, so that neither local nor forwarded commands starve */
 
-    TAILQ_HEAD(, replica_read) reads;
-    TAILQ_HEAD(, replica_renewal) renewals;
-    TAILQ_HEAD(, replica_remote_renewal) remote_renewals;
+    bool start_pending;       /* this new leader has not proposed its LEADER_START yet */
+    struct raft_entry *batch; /* REPLICA_BATCH_MAX entries, proposed together */
+};
+
+/* Reads that wait until the local store is recent enough. */
+struct replica_reads {
+    TAILQ_HEAD(, replica_read) waiting;
+    bool dirty;               /* a waiting read may be able to make progress */
+    uint64_t gather_until_ns; /* new reads wait until then to share one request; 0 if they do not */
     struct replica_token tokens[REPLICA_TOKENS_MAX];
     size_t token_count;
-    uint64_t last_request;
-    uint64_t last_sweep_ms;
-    bool reads_dirty; /* queued reads, or reads that an apply may have satisfied */
+};
 
-    struct snapshot_dir *snapshots;              /* NULL with -dev */
-    struct snapshot_meta newest;                 /* index 0: none */
-    uint64_t snapshot_next_ms;                   /* when to look whether one is due */
-    struct replica_snapshot_work *snapshot_work; /* what a worker does just now; NULL: nothing */
-    bool apply_held; /* a worker writes the state: nothing else is applied */
-    /* This snapshot replaces the state once there is space. Nothing is applied before. Index 0:
-     * there is none. */
-    struct snapshot_meta load_waits;
-    unsigned store_holds;                /* replica_store_hold */
-    struct replica_long_work *long_work; /* a worker applies a command; NULL: none does */
-    struct {
-        raft_id from; /* 0: nothing is being fetched */
-        raft_index index;
-        struct snapshot_meta meta; /* of what is being received; index 0: no offer yet */
-        struct snapshot_receive *receive;
-        uint64_t asked_ms;
-    } fetch;
-    uint64_t fetch_retry_ms; /* nothing is fetched before */
-    uint64_t fetch_log_ms;   /* and no failed fetch is logged before */
-
+/* Session renewals, the leader's TTL timers, and the removal of old tombstones. */
+struct replica_sessions {
+    TAILQ_HEAD(, replica_renewal) renewals;
+    TAILQ_HEAD(, replica_remote_renewal) remote_renewals;
     struct session_timers *timers;
-    size_t expiries;      /* proposed, and not answered yet */
-    uint64_t timers_term; /* the term whose timers run; 0: none */
-    bool
-        start_pending; /* this server has just been elected: its LEADER_START is not proposed yet */
-
+    uint64_t timers_term; /* the term in which the timers were started; 0 if none run */
+    size_t expiries;      /* expirations that were proposed and are not applied yet */
+    uint64_t held_ms;     /* since when expirations are suspended; 0 if they are not */
     struct {
         uint64_t at_ms;
         raft_index index;
     } reap_marks[REPLICA_REAP_MARKS];
     size_t reap_mark_count;
     uint64_t reap_next_ms;
+};
 
-    /* What operators ask for, and what the leader does by itself. */
-    TAILQ_HEAD(, replica_request) requests;
+/* Taking, receiving and installing snapshots. */
+struct replica_snapshots {
+    struct snapshot_dir *dir;           /* NULL with -dev */
+    struct snapshot_meta newest;        /* its index is 0 if there is no snapshot */
+    uint64_t next_ms;                   /* when to check whether a snapshot is due */
+    struct replica_snapshot_work *work; /* the worker's current job, or NULL */
+    /* This snapshot replaces the state as soon as there is space, and no entry is applied before.
+     * Its index is 0 if no snapshot is waiting. */
+    struct snapshot_meta load_waits;
+    unsigned store_holds; /* see replica_store_hold */
     struct {
-        uint64_t term; /* of the leadership in which this was seen; 0: none */
-        uint64_t since_ms;
-        uint64_t next_ms;
-        struct autopilot_config config;
-        size_t count;
-        struct replica_watched servers[RAFT_SERVERS_MAX];
-    } autopilot;
+        raft_id from; /* 0 if no snapshot is being fetched */
+        raft_index index;
+        struct snapshot_meta meta; /* its index is 0 until the leader has offered a snapshot */
+        struct snapshot_receive *receive;
+        uint64_t asked_ms;
+    } fetch;
+    uint64_t fetch_retry_ms; /* earliest time to fetch again */
+    uint64_t fetch_log_ms;   /* earliest time to log another failed fetch */
+};
+
+/* A server that started with an empty log does not vote until it has caught up. */
+struct replica_fresh {
+    bool active;
+    raft_term term;                   /* the term of the leader that this server follows */
+    raft_index index;                 /* that leader's commit index at the first contact */
+    raft_id chosen[FRESH_CHOSEN_MAX]; /* the servers that this one chose to bootstrap the cluster */
+    size_t chosen_count;
+    bool voted; /* this server voted for one of them and has no entry yet, so the file is kept */
+};
+
+/* Recovery from peers.json. */
+struct replica_recovery {
+    bool done;                        /* the operator's configuration was appended to the log */
+    struct raft_configuration before; /* takes effect if a leader overwrites that entry */
+};
+
+/* The leadership transfer that precedes a graceful stop. */
+struct replica_hand_over {
+    void (*done)(void *context); /* NULL if no transfer was requested */
+    void *context;
+    bool started;
+    uint64_t deadline_ms;
+};
+
+/* The status that each peer has reported, and the status that this server reports. */
+struct replica_peer_statuses {
+    struct replica_peer_status list[PEERS_MAX];
+    size_t count;
+    struct message_peer_status announced; /* what this server last sent */
+    uint64_t announced_ms;
+    raft_id choice;          /* this server's choice to bootstrap the cluster, or 0 */
+    uint64_t choose_from_ms; /* earliest time for a new choice */
+};
+
+/* The members that each server cannot reach. */
+struct replica_failure_reports {
+    struct buffer failed_ids; /* this server's report: node IDs in ascending order */
+    uint64_t sent_ms;
+    struct replica_reporter reporters[RAFT_SERVERS_MAX];
+};
+
+/* Requests from operators that are in progress. */
+struct replica_operators {
+    TAILQ_HEAD(, replica_request) requests;
+    void (*left_done)(void *context); /* called when this server has left the cluster */
+    void *left_context;
+};
+
+/* The leader's view of the servers' health. */
+struct replica_autopilot {
+    uint64_t term; /* the term in which this view was built; 0 if there is none */
+    uint64_t since_ms;
+    uint64_t next_ms;
+    struct autopilot_config config;
+    size_t count;
+    struct replica_watched servers[RAFT_SERVERS_MAX];
+};
+
+/* The leader's bookkeeping for adding servers to the Raft configuration. */
+struct replica_admission {
+    /* Servers that an operator removed are not added again before until_ms. */
     struct {
         raft_id id;
         uint64_t until_ms;
-    } removed[RAFT_SERVERS_MAX]; /* by operators: not added again until then */
-    bool too_many_logged;        /* that there are too many servers to add another one */
-    uint64_t foreign_logged_ms;  /* when a server of another cluster was last logged */
-    uint64_t cluster_term;       /* the last term in which an id was proposed for the cluster */
-    void (*left_done)(void *context);
-    void *left_context;
+    } removed[RAFT_SERVERS_MAX];
+    bool too_many_logged;       /* the warning about too many servers was logged */
+    uint64_t foreign_logged_ms; /* when a server of another cluster was last logged */
+};
 
-    struct buffer scratch;      /* message being encoded */
-    struct buffer command;      /* command being encoded */
-    struct raft_entry *entries; /* MESSAGE_ENTRIES_MAX, for decoding */
-    struct raft_entry *batch;   /* REPLICA_BATCH_MAX: commands of one turn */
+/* The cluster ID. */
+struct replica_cluster {
+    struct uuid id; /* all zeros while it is unknown */
+    uint64_t term;  /* the last term in which this server proposed an ID */
+};
+
+/* Per-follower metrics. */
+struct replica_metrics {
+    atomic_bool leads; /* a copy of the role that the log writer thread may read */
+    struct replica_follower followers[RAFT_SERVERS_MAX];
+};
+
+struct replica {
+    /* replica.c and replica_open.c set these fields. */
+    struct replica_options options;
+    struct membership *membership; /* NULL before replica_start */
+    struct store *store;
+    struct raft *raft;
+    struct wal *wal;
+    struct peers *peers;
+    raft_id id;
+    bool stopping;
+    struct replica_loop loop;
+    struct replica_log log;
+
+    /* replica.c copies these fields from the Raft core's last update. */
+    raft_index apply_index;
+    uint64_t raft_deadline_ms;
+    enum raft_role role;
+    raft_id leader;
+    uint64_t term;
+    bool leader_changed; /* the role, leader or term changed, or the link to the leader broke */
+
+    /* Any file may read the following state. Only the file named beside it may change it, which
+     * tests/check_includes.py verifies. */
+    struct replica_writes writes;                   /* replica_write.c */
+    struct replica_reads reads;                     /* replica_read.c */
+    struct replica_apply apply;                     /* replica_apply.c */
+    struct replica_long_work *long_work;            /* replica_long.c */
+    struct replica_sessions sessions;               /* replica_session.c */
+    struct replica_snapshots snapshots;             /* replica_snapshot.c */
+    struct replica_pace pace;                       /* replica_pace.c */
+    struct replica_disk disk;                       /* replica_disk.c */
+    struct replica_space space;                     /* replica_space.c */
+    struct replica_fresh fresh;                     /* replica_fresh.c */
+    struct replica_recovery recovery;               /* replica_recover.c */
+    struct replica_hand_over hand_over;             /* replica_handover.c */
+    struct replica_peer_statuses peer_statuses;     /* replica_peer_status.c */
+    struct replica_failure_reports failure_reports; /* replica_failure_report.c */
+    struct replica_operators operators;             /* replica_operator.c */
+    struct replica_autopilot autopilot;             /* replica_autopilot.c */
+    struct replica_admission admission;             /* replica_membership.c */
+    struct replica_cluster cluster;                 /* replica_cluster.c */
+    struct replica_journal journal;                 /* replica_journal.c */
+    struct replica_metrics metrics;                 /* replica_metrics.c */
+    bool expect_logged;                             /* replica_bootstrap.c */
+
+    /* All files share these working buffers, and the counter behind replica_next_request. */
+    struct buffer scratch;      /* the message that is being encoded */
+    struct buffer command;      /* the command that is being encoded */
+    struct raft_entry *entries; /* MESSAGE_ENTRIES_MAX entries, for decoding */
+    uint64_t last_request;
 };
 
 /* replica.c */
 void replica_wake(struct replica *replica);
+/* Returns a new number with which to match a request to its response. */
+uint64_t replica_next_request(struct replica *replica);
+/* A close callback for libuv that frees the handle. */
+void replica_on_closed(uv_handle_t *handle);
 void replica_take(struct replica *replica, const struct raft_update *update);
 void replica_step(struct replica *replica, const struct raft_event *event, int *rc);
 /* The time of this turn, or of the last event: cached. */
@@ -562,6 +643,11 @@ void replica_failure_report_turn(struct replica *replica, uint64_t now_ms);
 void replica_failure_report_deinit(struct replica *replica);
 
 /* replica_journal.c */
+/* Records that the leader is transferring leadership to this server. */
+void replica_journal_handed_over(struct replica *replica);
+/* Counts a request that failed while it waited for a leader. */
+void replica_journal_refused(struct replica *replica);
+void replica_journal_deinit(struct replica *replica);
 bool replica_journal_is_on(struct replica *replica);
 /* Appends the sender of a renewal, which may be NULL, if the journal is on. */
 void replica_journal_renewal(struct replica *replica, const struct journal_entry *sender,
@@ -577,13 +663,15 @@ void replica_journal_turn(struct replica *replica);
 void replica_journal_sweep(struct replica *replica, uint64_t now_ms);
 
 /* replica_pace.c */
+void replica_pace_close(struct replica *replica);
 int replica_pace_open(struct replica *replica, struct errmsg *err);
 /* At the end of a turn: writes to the peers what is due, and has a turn come when more is. */
 void replica_pace_flush(struct replica *replica);
 /* Before applying: sends what is due, or would be before all clients have their answers. */
 void replica_pace_send(struct replica *replica);
-/* A question for so many reads has gone to another server. */
-void replica_pace_asked(struct replica *replica, size_t reads);
+/* Returns until when (uv_hrtime) new reads should be gathered after a request for `reads` reads has
+ * gone to another server, or 0 if they should not wait. */
+uint64_t replica_pace_gather_reads_ns(size_t reads);
 /* In each turn of a leader: whether so many waiting writes wait on. If not, the caller proposes
  * them. */
 bool replica_pace_gathers(struct replica *replica, size_t waiting);
@@ -597,6 +685,9 @@ uint64_t replica_pace_due_ns(struct replica *replica, const struct raft_message 
 void replica_disk_turn(struct replica *replica, uint64_t now_ms);
 
 /* replica_snapshot.c */
+void replica_snapshot_deinit(struct replica *replica);
+/* Opens the snapshot directory and finds the newest snapshot. Returns 0 or a snapshot error. */
+int replica_snapshot_open(struct replica *replica, struct errmsg *err);
 void replica_snapshot_turn(struct replica *replica, uint64_t now_ms);
 void replica_snapshot_stop(struct replica *replica);
 /* There is no room for a snapshot's state, as `why` says (`rc`: of snapshot_load, which was begun
@@ -613,6 +704,14 @@ void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct sli
 void replica_long_start(struct replica *replica);
 
 /* replica_apply.c */
+/* Reads the last applied index and term from the store. Returns 0 or a store error. */
+int replica_apply_open(struct replica *replica, struct errmsg *err);
+/* Stops applying entries for REPLICA_STALL_RETRY_MS, because the next one cannot be read. */
+void replica_apply_postpone(struct replica *replica);
+/* Suspends or resumes applying entries. It is suspended while a worker thread owns the store. */
+void replica_apply_hold(struct replica *replica, bool held);
+/* Records that a snapshot or a worker thread has brought the store up to this entry. */
+void replica_apply_advance(struct replica *replica, raft_index index, raft_term term);
 /* The entry at `index` is of a newer version. A server that left it out would have another state
  * than the others: the process ends. */
 _Noreturn void replica_apply_unknown(raft_index index, const struct command_result *result);
@@ -630,6 +729,11 @@ int replica_apply_flush(struct replica *replica);
 bool replica_apply_pending(const struct replica *replica);
 
 /* replica_write.c */
+/* This server has won an election. Its next batch begins with a LEADER_START command. */
+void replica_write_elected(struct replica *replica);
+void replica_write_deinit(struct replica *replica);
+/* Returns false if memory is exhausted. The matching deinit function is safe to call either way. */
+bool replica_write_init(struct replica *replica);
 void replica_write_turn(struct replica *replica);
 void replica_write_sweep(struct replica *replica, uint64_t now_ms);
 void replica_write_leader_changed(struct replica *replica);
@@ -644,6 +748,9 @@ void replica_on_proposed(struct replica *replica, struct slice payload);
 bool replica_write_pending(const struct replica *replica);
 
 /* replica_read.c */
+void replica_read_init(struct replica *replica);
+/* Makes the next replica_read_turn examine the waiting reads. */
+void replica_read_recheck(struct replica *replica);
 void replica_read_turn(struct replica *replica);
 void replica_read_sweep(struct replica *replica, uint64_t now_ms);
 void replica_read_leader_changed(struct replica *replica);
@@ -654,6 +761,11 @@ void replica_on_read_at(struct replica *replica, struct slice payload);
 bool replica_read_pending(const struct replica *replica);
 
 /* replica_session.c */
+/* Postpones all expirations by `pause_ms`, the time for which the process was paused. */
+void replica_session_paused(struct replica *replica, uint64_t pause_ms);
+void replica_session_deinit(struct replica *replica);
+/* Returns false if memory is exhausted. The matching deinit function is safe to call either way. */
+bool replica_session_init(struct replica *replica);
 void replica_session_turn(struct replica *replica);
 void replica_session_sweep(struct replica *replica, uint64_t now_ms);
 void replica_session_leader_changed(struct replica *replica);
@@ -701,7 +813,7 @@ void replica_membership_unban(struct replica *replica, raft_id id);
 const struct member *replica_member(const struct replica *replica, raft_id id);
 
 /* replica_cluster.c */
-/* Finds replica->cluster_id, which stays zero if this server does not know it yet. Call it when the
+/* Finds replica->cluster.id, which stays zero if this server does not know it yet. Call it when the
  * state is there, and before the peers are opened. */
 int replica_cluster_open(struct replica *replica, struct errmsg *err);
 /* Appends to `out` the command that gives the cluster an id, if it has none and may get one now. */
@@ -738,6 +850,8 @@ void replica_fresh_end(struct replica *replica);
 int replica_fresh_forget(const struct replica *replica, struct errmsg *err);
 
 /* replica_recover.c */
+/* Adjusts the state that the Raft core starts from, if this start recovered from peers.json. */
+void replica_recover_complete(struct replica *replica, struct raft_state *state);
 /* Whether there is a raft/peers.json; its path into `out`. */
 bool replica_recover_path(const struct replica *replica, char *out, size_t out_bytes);
 /* If there is such a file, writes its configuration to the log, unless that ends with it already.
@@ -748,6 +862,7 @@ int replica_recover_write(struct replica *replica, const struct raft_state *stat
 int replica_recover_end(struct replica *replica, struct errmsg *err);
 
 /* replica_operator.c */
+void replica_operator_init(struct replica *replica);
 void replica_operator_turn(struct replica *replica, uint64_t now_ms);
 void replica_operator_peer_lost(struct replica *replica, raft_id id);
 void replica_operator_stop(struct replica *replica);

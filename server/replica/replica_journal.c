@@ -280,3 +280,19 @@ void replica_journal_leader(struct replica *replica, raft_id leader)
     }
     journal->cause = JOURNAL_SILENCE; /* Until something better is known of this leader's end. */
 }
+
+void replica_journal_deinit(struct replica *replica)
+{
+    buffer_deinit(&replica->journal.notes);
+    buffer_deinit(&replica->journal.heard);
+}
+
+void replica_journal_refused(struct replica *replica)
+{
+    replica->journal.refused++;
+}
+
+void replica_journal_handed_over(struct replica *replica)
+{
+    replica->journal.cause = JOURNAL_HANDED_OVER;
+}

@@ -71,7 +71,7 @@ static void long_on_work(uv_work_t *request)
  * stays the next command to apply: it is tried again until it succeeds. */
 static void long_failed(struct replica *replica, const struct replica_long_work *work)
 {
-    const bool logged = replica->apply_failed;
+    const bool logged = replica->apply.failed;
 
     replica_apply_replace_failed(replica, work->rc, work->start_ms);
     if (work->replaces && !logged) {
@@ -95,7 +95,7 @@ static void long_replaced(struct replica *replica, const struct replica_long_wor
         log_write(LOG_WARN, RESTORE_LOG, "a restore was refused, nothing has changed: %s",
                   work->result.error.text);
     }
-    if (replica->role == RAFT_LEADER && replica->timers_term == replica->term) {
+    if (replica->role == RAFT_LEADER && replica->sessions.timers_term == replica->term) {
         replica_session_start_timers(replica);
     }
 }
@@ -109,8 +109,7 @@ static void long_applied(struct replica *replica, struct replica_long_work *work
 
     replica_apply_succeeded(replica);
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_FSM_APPLY, uv_hrtime() - work->start_ns);
-    replica->applied_index = work->index;
-    replica->applied_term = work->term;
+    replica_apply_advance(replica, work->index, work->term);
     if (work->replaces) {
         long_replaced(replica, work);
     }
@@ -127,7 +126,7 @@ static void long_applied(struct replica *replica, struct replica_long_work *work
     } else {
         watch_table_wake(replica->options.watches, &work->txn);
     }
-    replica->reads_dirty = true;
+    replica_read_recheck(replica);
 }
 
 static void long_free(struct replica_long_work *work)
@@ -146,7 +145,7 @@ static void long_on_worked(uv_work_t *request, int status)
 
     (void)status;
     replica->long_work = NULL;
-    replica->apply_held = false;
+    replica_apply_hold(replica, false);
     if (work->rc == COMMAND_EUNKNOWN) {
         replica_apply_unknown(work->index, &work->result);
     }
@@ -166,13 +165,12 @@ void replica_long_start(struct replica *replica)
     struct replica_long_work *work;
     struct raft_entry entry;
 
-    assert(!replica->apply_held);
+    assert(!replica->apply.held);
     /* An entry that is no command is the loop's to apply. It came here because the loop could not
      * read it a moment ago: let the loop try again. */
-    if (!replica_log_entry(replica, replica->applied_index + 1, &entry) ||
+    if (!replica_log_entry(replica, replica->apply.index + 1, &entry) ||
         entry.type != RAFT_ENTRY_COMMAND) {
-        replica->apply_stalled = true;
-        replica->apply_retry_ms = replica_now_ms(replica) + REPLICA_STALL_RETRY_MS;
+        replica_apply_postpone(replica);
         return;
     }
     work = calloc(1, sizeof(*work));
@@ -188,7 +186,7 @@ void replica_long_start(struct replica *replica)
     work->replaces = command_replaces_state(slice_from(entry.data, entry.size));
     buffer_append(&work->command, entry.data, entry.size);
     replica->long_work = work;
-    replica->apply_held = true;
+    replica_apply_hold(replica, true);
     if (work->command.failed ||
         uv_queue_work(replica->options.loop, &work->request, long_on_work, long_on_worked) != 0) {
         replica_fatal("cannot start a worker");

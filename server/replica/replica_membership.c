@@ -98,23 +98,23 @@ void replica_membership_ban(struct replica *replica, raft_id id, uint64_t now_ms
     size_t slot = 0;
 
     for (size_t i = 0; i < RAFT_SERVERS_MAX; i++) {
-        if (replica->removed[i].id == id) {
+        if (replica->admission.removed[i].id == id) {
             slot = i;
             break;
         }
-        if (replica->removed[i].until_ms < replica->removed[slot].until_ms) {
+        if (replica->admission.removed[i].until_ms < replica->admission.removed[slot].until_ms) {
             slot = i;
         }
     }
-    replica->removed[slot].id = id;
-    replica->removed[slot].until_ms = now_ms + REPLICA_BAN_MS;
+    replica->admission.removed[slot].id = id;
+    replica->admission.removed[slot].until_ms = now_ms + REPLICA_BAN_MS;
 }
 
 void replica_membership_unban(struct replica *replica, raft_id id)
 {
     for (size_t i = 0; i < RAFT_SERVERS_MAX; i++) {
-        if (replica->removed[i].id == id) {
-            replica->removed[i].until_ms = 0;
+        if (replica->admission.removed[i].id == id) {
+            replica->admission.removed[i].until_ms = 0;
         }
     }
 }
@@ -122,7 +122,8 @@ void replica_membership_unban(struct replica *replica, raft_id id)
 static bool membership_is_banned(const struct replica *replica, raft_id id, uint64_t now_ms)
 {
     for (size_t i = 0; i < RAFT_SERVERS_MAX; i++) {
-        if (replica->removed[i].id == id && now_ms < replica->removed[i].until_ms) {
+        if (replica->admission.removed[i].id == id &&
+            now_ms < replica->admission.removed[i].until_ms) {
             return true;
         }
     }
@@ -242,15 +243,15 @@ static bool membership_is_foreign(struct replica *replica, const struct member *
                (duration_since_ms(member->changed_ms, now_ms) < elections_ms ||
                 duration_since_ms(peer_status->led_changed_ms, now_ms) < elections_ms);
     }
-    if (now_ms == replica->foreign_logged_ms ||
-        duration_since_ms(replica->foreign_logged_ms, now_ms) >= MEMBERSHIP_REPEAT_MS) {
+    if (now_ms == replica->admission.foreign_logged_ms ||
+        duration_since_ms(replica->admission.foreign_logged_ms, now_ms) >= MEMBERSHIP_REPEAT_MS) {
         log_write(LOG_ERROR, MEMBERSHIP_LOG,
                   "a server has a leader of its own, not adding: it belongs to another cluster; to "
                   "have it here, stop it, empty its data_dir and start it without bootstrap mode: "
                   "name=%s address=%s",
                   member->name, member->address);
         /* Log each such server of this turn, not only the first. */
-        replica->foreign_logged_ms = now_ms;
+        replica->admission.foreign_logged_ms = now_ms;
     }
     return true;
 }
@@ -263,18 +264,18 @@ static bool membership_add(struct replica *replica, const struct member *member,
     raft_index index;
 
     if (next.count == RAFT_SERVERS_MAX) {
-        if (!replica->too_many_logged) {
+        if (!replica->admission.too_many_logged) {
             log_write(LOG_ERROR, MEMBERSHIP_LOG, "too many servers (limit %d), not adding: name=%s",
                       RAFT_SERVERS_MAX, member->name);
         }
-        replica->too_many_logged = true;
+        replica->admission.too_many_logged = true;
         return false;
     }
     server = replica_configuration_add(&next, &member->id, member->name, endpoint);
     server->voter = false;
     if (membership_propose(replica, &next, &index) == RAFT_OK) {
         membership_log(server, "adding a server without a vote");
-        replica->too_many_logged = false;
+        replica->admission.too_many_logged = false;
     }
     return true;
 }
@@ -358,7 +359,7 @@ static bool membership_prune(struct replica *replica, uint64_t now_ms)
 /* Whether the core would take a change now. */
 static bool membership_is_ready(const struct replica *replica)
 {
-    return replica->role == RAFT_LEADER && replica->timers_term == replica->term &&
+    return replica->role == RAFT_LEADER && replica->sessions.timers_term == replica->term &&
            raft_transfer_target(replica->raft) == 0 &&
            raft_configuration(replica->raft)->index <= raft_commit_index(replica->raft);
 }

@@ -11,7 +11,7 @@ static void replica_metrics_wal(struct replica *replica, struct metrics *metrics
     metrics_gauge(metrics, METRIC_WAL_FSYNC_MAX, (double)stats.sync_us_max / 1000);
     metrics_gauge(metrics, METRIC_WAL_PENDING_BYTES, (double)wal_pending_bytes(replica->wal));
     metrics_gauge(metrics, METRIC_WAL_BYTES, (double)wal_disk_bytes(replica->wal));
-    metrics_gauge(metrics, METRIC_WAL_FULL, atomic_load(&replica->log_full) ? 1 : 0);
+    metrics_gauge(metrics, METRIC_WAL_FULL, atomic_load(&replica->log.full) ? 1 : 0);
 }
 
 static void replica_metrics_health(struct replica *replica, struct metrics *metrics)
@@ -50,7 +50,7 @@ void replica_metrics(struct replica *replica)
     struct metrics *metrics = replica->options.metrics;
     struct store_usage usage;
 
-    metrics_gauge(metrics, METRIC_RAFT_APPLIED_INDEX, (double)replica->applied_index);
+    metrics_gauge(metrics, METRIC_RAFT_APPLIED_INDEX, (double)replica->apply.index);
     metrics_gauge(metrics, METRIC_RAFT_COMMIT_INDEX, (double)raft_commit_index(replica->raft));
     metrics_gauge(metrics, METRIC_RAFT_LAST_INDEX, (double)raft_last_index(replica->raft));
     metrics_gauge(metrics, METRIC_RAFT_TERM, (double)raft_term_now(replica->raft));
@@ -59,14 +59,16 @@ void replica_metrics(struct replica *replica)
         replica_metrics_health(replica, metrics);
         replica_metrics_contact(replica, metrics);
     }
-    metrics_gauge(metrics, METRIC_SESSION_TTL_ACTIVE,
-                  replica->role == RAFT_LEADER ? (double)session_timers_count(replica->timers) : 0);
+    metrics_gauge(
+        metrics, METRIC_SESSION_TTL_ACTIVE,
+        replica->role == RAFT_LEADER ? (double)session_timers_count(replica->sessions.timers) : 0);
     store_usage(replica->store, &usage);
     metrics_gauge(metrics, METRIC_STATE_BYTES, (double)usage.used_bytes);
     metrics_gauge(metrics, METRIC_STATE_BYTES_MAX, (double)usage.limit_bytes);
     metrics_gauge(metrics, METRIC_STATE_DISK_FREE, (double)usage.disk_free_bytes);
-    metrics_gauge(metrics, METRIC_STATE_FULL, replica->apply_failed ? 1 : 0);
-    metrics_gauge(metrics, METRIC_STATE_SNAPSHOT_WAITING, (double)replica->load_waits.bytes);
+    metrics_gauge(metrics, METRIC_STATE_FULL, replica->apply.failed ? 1 : 0);
+    metrics_gauge(metrics, METRIC_STATE_SNAPSHOT_WAITING,
+                  (double)replica->snapshots.load_waits.bytes);
     replica_metrics_wal(replica, metrics);
 }
 
@@ -89,7 +91,7 @@ void replica_metrics_role(struct replica *replica, enum raft_role role)
     struct metrics *metrics = replica->options.metrics;
 
     metrics_count(metrics, (int)counters[role], 1);
-    atomic_store(&replica->leads, role == RAFT_LEADER);
+    atomic_store(&replica->metrics.leads, role == RAFT_LEADER);
     for (size_t i = 0; role != RAFT_LEADER && i < sizeof(leader_gauges) / sizeof(*leader_gauges);
          i++) {
         metrics_gauge_end(metrics, (int)leader_gauges[i]);
@@ -119,7 +121,7 @@ static struct replica_follower *follower_of(struct replica *replica, raft_id id)
     struct raft_progress ignored;
 
     for (size_t i = 0; i < RAFT_SERVERS_MAX; i++) {
-        struct replica_follower *follower = &replica->followers[i];
+        struct replica_follower *follower = &replica->metrics.followers[i];
 
         if (follower->id == id) {
             return follower;

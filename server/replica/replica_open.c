@@ -12,7 +12,6 @@
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/replica/replica_internal.h"
-#include "server/snapshot/archive.h"
 
 static int open_make_dir(const char *path, struct errmsg *err)
 {
@@ -70,36 +69,11 @@ static int open_log(struct replica *replica, struct raft_state *state, struct er
     return 0;
 }
 
-static int open_snapshots(struct replica *replica, struct errmsg *err)
-{
-    const char *data_dir = replica->options.data_dir;
-    char path[4096];
-    int rc;
-
-    if (data_dir == NULL) {
-        return 0;
-    }
-    archive_clean(data_dir);
-    (void)snprintf(path, sizeof(path), "%s/snapshots", data_dir);
-    rc = snapshot_dir_open(path, &replica->snapshots, err);
-    if (rc == SNAPSHOT_OK) {
-        rc = snapshot_prune(replica->snapshots, SNAPSHOT_LIST_MAX, err); /* a crash's leftovers */
-    }
-    if (rc == SNAPSHOT_OK) {
-        rc = snapshot_latest(replica->snapshots, &replica->newest, err);
-        if (rc == SNAPSHOT_ENOTFOUND) {
-            memset(&replica->newest, 0, sizeof(replica->newest));
-            return 0;
-        }
-    }
-    return rc;
-}
-
 /* A crash came after a snapshot was installed and before the log began anew behind it: do that now.
  * The log is opened again, so that the core finds it as if there had been no crash. */
 static int open_reset_log(struct replica *replica, struct raft_state *state, struct errmsg *err)
 {
-    const struct snapshot_meta *newest = &replica->newest;
+    const struct snapshot_meta *newest = &replica->snapshots.newest;
     char path[4096];
     char message[WAL_ERROR_BYTES_MAX];
     const struct wal_options options = open_log_options(replica, path);
@@ -118,7 +92,7 @@ static int open_reset_log(struct replica *replica, struct raft_state *state, str
  * forgotten what it acknowledged. */
 static int open_fit_log(struct replica *replica, struct raft_state *state, struct errmsg *err)
 {
-    const struct snapshot_meta *newest = &replica->newest;
+    const struct snapshot_meta *newest = &replica->snapshots.newest;
     const char *dir = replica->options.data_dir;
     int rc = 0;
 
@@ -166,7 +140,7 @@ static int open_recover(struct replica *replica, struct raft_state *state, struc
     memset(state, 0, sizeof(*state));
     rc = open_log(replica, state, err);
     /* The new core counts its writes from 1 again. */
-    atomic_store(&replica->durable_sequence, 0);
+    atomic_store(&replica->log.durable_sequence, 0);
     if (rc == 0) {
         rc = open_fit_log(replica, state, err);
     }
@@ -175,35 +149,6 @@ static int open_recover(struct replica *replica, struct raft_state *state, struc
         rc = errmsg_set(err, STORE_EIO, "the recovered configuration could not be stored");
     }
     return rc == 0 ? replica_recover_end(replica, err) : rc;
-}
-
-/* A leader whose log is ahead replaces entries of this server's log, as far back as the applied
- * ones, and with them perhaps a configuration that was never committed. Then the operator's
- * configuration is in force. */
-static void open_complete_recovered(struct replica *replica, struct raft_state *state)
-{
-    const raft_index certain = replica->applied_index > 0 ? replica->applied_index : 1;
-
-    if (!replica->recovered || state->configuration_before == NULL ||
-        state->configuration_before->index <= certain) {
-        return;
-    }
-    replica->recovered_before = *state->configuration;
-    replica->recovered_before.index = certain;
-    state->configuration_before = &replica->recovered_before;
-}
-
-static int open_read_applied(struct replica *replica, struct errmsg *err)
-{
-    struct store_txn txn;
-    int rc = store_read_begin(replica->store, &txn);
-
-    if (rc == STORE_OK) {
-        rc = store_applied_get(&txn, &replica->applied_term, &replica->applied_index);
-        store_read_end(&txn);
-    }
-    return rc == STORE_OK ? 0
-                          : errmsg_set(err, rc, "cannot read the state: %s", store_strerror(rc));
 }
 
 /* A state that is empty, or ends before the log begins, starts from the newest snapshot that can be
@@ -217,22 +162,21 @@ static int open_load_snapshot(struct replica *replica, const struct raft_state *
     size_t count = 0;
     int rc;
 
-    if (replica->newest.index <= replica->applied_index ||
-        (replica->applied_index > 0 && replica->applied_index + 1 >= state->first_index)) {
+    if (replica->snapshots.newest.index <= replica->apply.index ||
+        (replica->apply.index > 0 && replica->apply.index + 1 >= state->first_index)) {
         return 0;
     }
     list = calloc(SNAPSHOT_LIST_MAX, sizeof(*list));
     if (list == NULL) {
         return errmsg_set(err, STORE_ENOMEM, "out of memory");
     }
-    rc = snapshot_list(replica->snapshots, list, SNAPSHOT_LIST_MAX, &count, err);
+    rc = snapshot_list(replica->snapshots.dir, list, SNAPSHOT_LIST_MAX, &count, err);
     for (size_t i = 0; i < count && list[i].index + 1 >= state->first_index; i++) {
         log_write(LOG_INFO, REPLICA_LOG, "the state is loaded from a snapshot: index=%llu",
                   (unsigned long long)list[i].index);
-        rc = snapshot_load(replica->snapshots, &list[i], replica->store, NULL, err);
+        rc = snapshot_load(replica->snapshots.dir, &list[i], replica->store, NULL, err);
         if (rc == SNAPSHOT_OK) {
-            replica->applied_index = list[i].index;
-            replica->applied_term = list[i].term;
+            replica_apply_advance(replica, list[i].index, list[i].term);
             break;
         }
         if (rc == SNAPSHOT_EFULL || rc == SNAPSHOT_ENOMEM) {
@@ -258,24 +202,24 @@ static int open_check_log(const struct replica *replica, const struct raft_state
 {
     const char *dir = replica->options.data_dir;
 
-    if (replica->applied_index <= state->last_index) {
+    if (replica->apply.index <= state->last_index) {
         return 0;
     }
     return errmsg_set(
         err, STORE_ECORRUPT,
         "the Raft log ends at index %llu, but the state has applied index %llu: part of the log in "
         "%s/raft is missing. Restore it, or remove %s to rejoin as a new server",
-        (unsigned long long)state->last_index, (unsigned long long)replica->applied_index, dir,
-        dir);
+        (unsigned long long)state->last_index, (unsigned long long)replica->apply.index, dir, dir);
 }
 
 /* Takes from the newest snapshot the configurations that the log no longer holds. */
 static void open_complete_state(const struct replica *replica, struct raft_state *state)
 {
-    const struct snapshot_meta *newest = &replica->newest;
+    const struct snapshot_meta *newest = &replica->snapshots.newest;
 
-    state->commit_index =
-        replica->load_waits.index > 0 ? replica->load_waits.index : replica->applied_index;
+    state->commit_index = replica->snapshots.load_waits.index > 0
+                              ? replica->snapshots.load_waits.index
+                              : replica->apply.index;
     if (newest->index == 0) {
         return;
     }
@@ -314,7 +258,7 @@ static int open_core(struct replica *replica, const struct raft_state *state, st
     replica->role = raft_role(replica->raft);
     replica_metrics_role(replica, replica->role);
     replica->term = raft_term_now(replica->raft);
-    replica->apply_index = replica->applied_index;
+    replica->apply_index = replica->apply.index;
     replica->raft_deadline_ms = replica_now_ms(replica);
     return 0;
 }
@@ -337,16 +281,16 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
         rc = open_store(replica, &wiped, err);
     }
     if (rc == 0) {
-        rc = open_snapshots(replica, err);
+        rc = replica_snapshot_open(replica, err);
     }
-    if (rc == 0 && replica->snapshots != NULL) {
+    if (rc == 0 && replica->snapshots.dir != NULL) {
         rc = open_fit_log(replica, &state, err);
     }
     if (rc == 0) {
         rc = open_recover(replica, &state, err);
     }
     if (rc == 0) {
-        rc = open_read_applied(replica, err);
+        rc = replica_apply_open(replica, err);
     }
     if (rc == 0) {
         rc = open_load_snapshot(replica, &state, err);
@@ -359,7 +303,7 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
     }
     if (rc == 0) {
         open_complete_state(replica, &state);
-        open_complete_recovered(replica, &state);
+        replica_recover_complete(replica, &state);
         rc = open_core(replica, &state, err);
     }
     if (rc == 0) {
@@ -370,11 +314,11 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
     }
     if (wiped && state.last_index > 0) {
         log_write(LOG_INFO, REPLICA_LOG, "the state is rebuilt: applied_index=%llu last_index=%llu",
-                  (unsigned long long)replica->applied_index, (unsigned long long)state.last_index);
+                  (unsigned long long)replica->apply.index, (unsigned long long)state.last_index);
     }
     log_write(LOG_INFO, REPLICA_LOG,
               "log opened: first_index=%llu last_index=%llu term=%llu applied_index=%llu",
               (unsigned long long)state.first_index, (unsigned long long)state.last_index,
-              (unsigned long long)state.term, (unsigned long long)replica->applied_index);
+              (unsigned long long)state.term, (unsigned long long)replica->apply.index);
     return 0;
 }

@@ -29,7 +29,7 @@ static struct replica_request *operator_new(struct replica *replica,
     if (argument.size > 0) {
         memcpy(request->argument, argument.data, argument.size);
     }
-    TAILQ_INSERT_TAIL(&replica->requests, request, entry);
+    TAILQ_INSERT_TAIL(&replica->operators.requests, request, entry);
     replica_wake(replica);
     return request;
 }
@@ -60,7 +60,7 @@ static void operator_answer_remote(struct replica *replica, raft_id from, uint64
 static void operator_finish(struct replica *replica, struct replica_request *request,
                             const char *failure, struct slice answer)
 {
-    TAILQ_REMOVE(&replica->requests, request, entry);
+    TAILQ_REMOVE(&replica->operators.requests, request, entry);
     if (request->from == 0) {
         request->done(request->context, failure, answer);
     } else {
@@ -207,7 +207,7 @@ void replica_on_operate(struct replica *replica, raft_id from, struct slice payl
         log_write(LOG_WARN, OPERATOR_LOG, "dropped a malformed request");
         return;
     }
-    for (request = TAILQ_FIRST(&replica->requests); request != NULL;
+    for (request = TAILQ_FIRST(&replica->operators.requests); request != NULL;
          request = TAILQ_NEXT(request, entry)) {
         count++;
     }
@@ -229,7 +229,7 @@ static void operator_forward(struct replica *replica, struct replica_request *re
     if (replica->leader == 0 || !peers_is_up(replica->peers, replica->leader)) {
         return;
     }
-    request->request = ++replica->last_request;
+    request->request = replica_next_request(replica);
     buffer_clear(&replica->scratch);
     message_put_operate(&replica->scratch, request->request, (uint8_t)request->operation,
                         slice_from(request->argument, request->argument_size));
@@ -242,7 +242,7 @@ static void operator_forward(struct replica *replica, struct replica_request *re
 
 void replica_on_operated(struct replica *replica, raft_id from, struct slice payload)
 {
-    struct replica_request *request = TAILQ_FIRST(&replica->requests);
+    struct replica_request *request = TAILQ_FIRST(&replica->operators.requests);
     enum message_status status;
     uint64_t number;
     struct slice text;
@@ -279,8 +279,8 @@ void replica_operator_peer_lost(struct replica *replica, raft_id id)
 {
     struct replica_request *next;
 
-    for (struct replica_request *request = TAILQ_FIRST(&replica->requests); request != NULL;
-         request = next) {
+    for (struct replica_request *request = TAILQ_FIRST(&replica->operators.requests);
+         request != NULL; request = next) {
         next = TAILQ_NEXT(request, entry);
         if (request->state != REQUEST_SENT || request->sent_to != id) {
             continue;
@@ -328,7 +328,7 @@ static void operator_turn(struct replica *replica, struct replica_request *reque
         } else if (request->from != 0) {
             operator_answer_remote(replica, request->from, request->request, MESSAGE_NOT_LEADER,
                                    SLICE_EMPTY);
-            TAILQ_REMOVE(&replica->requests, request, entry);
+            TAILQ_REMOVE(&replica->operators.requests, request, entry);
             free(request);
         } else {
             operator_forward(replica, request);
@@ -350,8 +350,8 @@ void replica_operator_turn(struct replica *replica, uint64_t now_ms)
     const uint64_t hold_ms = replica->options.rpc_hold_timeout_ms;
     struct replica_request *next;
 
-    for (struct replica_request *request = TAILQ_FIRST(&replica->requests); request != NULL;
-         request = next) {
+    for (struct replica_request *request = TAILQ_FIRST(&replica->operators.requests);
+         request != NULL; request = next) {
         next = TAILQ_NEXT(request, entry);
         if (duration_since_ms(request->start_ms, now_ms) >= hold_ms) {
             operator_finish(replica, request,
@@ -366,11 +366,11 @@ void replica_operator_turn(struct replica *replica, uint64_t now_ms)
 
 void replica_operator_stop(struct replica *replica)
 {
-    while (!TAILQ_EMPTY(&replica->requests)) {
+    while (!TAILQ_EMPTY(&replica->operators.requests)) {
         struct replica_request *request;
 
-        request = TAILQ_FIRST(&replica->requests);
-        TAILQ_REMOVE(&replica->requests, request, entry);
+        request = TAILQ_FIRST(&replica->operators.requests);
+        TAILQ_REMOVE(&replica->operators.requests, request, entry);
         if (request->from == 0) {
             request->done(request->context, replica_strerror(REPLICA_ESTOPPED), SLICE_EMPTY);
         }
@@ -383,11 +383,11 @@ void replica_operator_stop(struct replica *replica)
 static void operator_on_left(void *context)
 {
     struct replica *replica = context;
-    void (*done)(void *context) = replica->left_done;
+    void (*done)(void *context) = replica->operators.left_done;
 
-    replica->left_done = NULL;
+    replica->operators.left_done = NULL;
     if (done != NULL) {
-        done(replica->left_context);
+        done(replica->operators.left_context);
     }
 }
 
@@ -406,10 +406,15 @@ void replica_leave(struct replica *replica, void (*done)(void *context), void *c
 {
     char id[UUID_TEXT_BYTES + 1];
 
-    assert(replica->left_done == NULL);
-    replica->left_done = done;
-    replica->left_context = context;
+    assert(replica->operators.left_done == NULL);
+    replica->operators.left_done = done;
+    replica->operators.left_context = context;
     uuid_format(&replica->options.self.id, id);
     replica_operate(replica, REPLICA_REMOVE_ID, slice_from_text(id), operator_on_taken_out,
                     replica);
+}
+
+void replica_operator_init(struct replica *replica)
+{
+    TAILQ_INIT(&replica->operators.requests);
 }

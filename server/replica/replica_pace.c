@@ -103,17 +103,15 @@ bool replica_pace_gathers(struct replica *replica, size_t waiting)
     return false;
 }
 
-void replica_pace_asked(struct replica *replica, size_t reads)
+uint64_t replica_pace_gather_reads_ns(size_t reads)
 {
-    if (reads >= PACE_READS_MANY) {
-        replica->pace.reads_ns = pace_after(uv_hrtime(), PACE_READS_US_MAX);
-    }
+    return reads >= PACE_READS_MANY ? pace_after(uv_hrtime(), PACE_READS_US_MAX) : 0;
 }
 
 void replica_pace_send(struct replica *replica)
 {
     const raft_index writes =
-        replica_apply_pending(replica) ? replica->apply_index - replica->applied_index : 0;
+        replica_apply_pending(replica) ? replica->apply_index - replica->apply.index : 0;
 
     (void)peers_flush(replica->peers, pace_after(uv_hrtime(), writes * PACE_ANSWER_US));
 }
@@ -126,7 +124,7 @@ void replica_pace_flush(struct replica *replica)
 
     if (replica->role != RAFT_LEADER) {
         pace->flying = pace->waiting = 0;
-    } else if (pace->flying > 0 && replica->applied_index == raft_last_index(replica->raft)) {
+    } else if (pace->flying > 0 && replica->apply.index == raft_last_index(replica->raft)) {
         pace->expected = pace->waiting + pace->flying;
         pace->flying = 0;
         pace->stirred_ns = now_ns;
@@ -134,8 +132,9 @@ void replica_pace_flush(struct replica *replica)
     if (pace->waiting > 0 && pace_batch_due_ns(pace) < due_ns) {
         due_ns = pace_batch_due_ns(pace);
     }
-    if (replica->reads_dirty && pace->reads_ns != 0 && pace->reads_ns < due_ns) {
-        due_ns = pace->reads_ns;
+    if (replica->reads.dirty && replica->reads.gather_until_ns != 0 &&
+        replica->reads.gather_until_ns < due_ns) {
+        due_ns = replica->reads.gather_until_ns;
     }
     due_ns = due_ns == UINT64_MAX ? 0 : due_ns;
     /* While writes come in, their time moves with each: a turn too early costs less than that. */
@@ -231,4 +230,12 @@ uint64_t replica_pace_due_ns(struct replica *replica, const struct raft_message 
     return replica->pace.busy
                ? pace_after(follower->sent_ns, commits ? PACE_NOTICE_US_MAX : PACE_ENTRIES_US)
                : PEERS_AT_ONCE;
+}
+
+void replica_pace_close(struct replica *replica)
+{
+    if (replica->pace.poll != NULL) {
+        uv_close((uv_handle_t *)replica->pace.poll, replica_on_closed);
+        (void)close(replica->pace.fd);
+    }
 }

@@ -20,8 +20,8 @@ static_assert(2 * REPLICA_PEER_STATUS_MS <= REPLICA_CHOICE_MS,
 static struct replica_condition peer_status_condition(const struct replica *replica)
 {
     return (struct replica_condition){.version = PROCONSUL_VERSION,
-                                      .applied_index = replica->applied_index,
-                                      .sync_us = atomic_load(&replica->sync_us),
+                                      .applied_index = replica->apply.index,
+                                      .sync_us = atomic_load(&replica->disk.sync_us),
                                       .state_bytes = replica->space.usage.used_bytes,
                                       .disk_free_bytes = replica->space.usage.disk_free_bytes,
                                       .short_of_space = replica->space.low,
@@ -56,8 +56,9 @@ static void peer_status_send(struct replica *replica, raft_id to,
 
 static struct message_peer_status peer_status_now(const struct replica *replica)
 {
-    return (struct message_peer_status){
-        .fresh = replica->fresh, .led = replica->leader != 0, .choice = replica->choice};
+    return (struct message_peer_status){.fresh = replica->fresh.active,
+                                        .led = replica->leader != 0,
+                                        .choice = replica->peer_statuses.choice};
 }
 
 void replica_peer_status_announce_to(struct replica *replica, raft_id id)
@@ -70,13 +71,13 @@ void replica_peer_status_announce_to(struct replica *replica, raft_id id)
 void replica_peer_status_turn(struct replica *replica, uint64_t now_ms)
 {
     const struct message_peer_status now = peer_status_now(replica);
-    const struct message_peer_status *last = &replica->peer_status_announced;
+    const struct message_peer_status *last = &replica->peer_statuses.announced;
 
     if (now.fresh != last->fresh || now.led != last->led || now.choice != last->choice ||
-        duration_since_ms(replica->peer_status_announced_ms, now_ms) >=
+        duration_since_ms(replica->peer_statuses.announced_ms, now_ms) >=
             REPLICA_PEER_STATUS_ANNOUNCE_MS) {
-        replica->peer_status_announced = now;
-        replica->peer_status_announced_ms = now_ms;
+        replica->peer_statuses.announced = now;
+        replica->peer_statuses.announced_ms = now_ms;
         peer_status_send(replica, 0, &now);
     }
 }
@@ -85,14 +86,14 @@ void replica_choose(struct replica *replica, raft_id id)
 {
     const uint64_t now_ms = replica_now_ms(replica);
 
-    if (replica->choice == id || now_ms < replica->choose_from_ms) {
+    if (replica->peer_statuses.choice == id || now_ms < replica->peer_statuses.choose_from_ms) {
         return;
     }
-    if (replica->choice == 0) {
-        replica->choice = id;
+    if (replica->peer_statuses.choice == 0) {
+        replica->peer_statuses.choice = id;
     } else {
-        replica->choice = 0;
-        replica->choose_from_ms = now_ms + REPLICA_CHOICE_MS;
+        replica->peer_statuses.choice = 0;
+        replica->peer_statuses.choose_from_ms = now_ms + REPLICA_CHOICE_MS;
     }
     replica_peer_status_turn(replica, now_ms);
 }
@@ -101,9 +102,9 @@ void replica_choose(struct replica *replica, raft_id id)
 
 const struct replica_peer_status *replica_peer_status_of(const struct replica *replica, raft_id id)
 {
-    for (size_t i = 0; i < replica->peer_status_count; i++) {
-        if (replica->peer_statuses[i].id == id) {
-            return &replica->peer_statuses[i];
+    for (size_t i = 0; i < replica->peer_statuses.count; i++) {
+        if (replica->peer_statuses.list[i].id == id) {
+            return &replica->peer_statuses.list[i];
         }
     }
     return NULL;
@@ -120,18 +121,18 @@ bool replica_peer_status_is_recent(const struct replica *replica,
  * silent for longest. */
 static struct replica_peer_status *peer_status_slot(struct replica *replica, raft_id id)
 {
-    struct replica_peer_status *slot = &replica->peer_statuses[0];
+    struct replica_peer_status *slot = &replica->peer_statuses.list[0];
 
-    for (size_t i = 0; i < replica->peer_status_count; i++) {
-        if (replica->peer_statuses[i].id == id) {
-            return &replica->peer_statuses[i];
+    for (size_t i = 0; i < replica->peer_statuses.count; i++) {
+        if (replica->peer_statuses.list[i].id == id) {
+            return &replica->peer_statuses.list[i];
         }
-        if (replica->peer_statuses[i].heard_ms < slot->heard_ms) {
-            slot = &replica->peer_statuses[i];
+        if (replica->peer_statuses.list[i].heard_ms < slot->heard_ms) {
+            slot = &replica->peer_statuses.list[i];
         }
     }
-    if (replica->peer_status_count < PEERS_MAX) {
-        slot = &replica->peer_statuses[replica->peer_status_count++];
+    if (replica->peer_statuses.count < PEERS_MAX) {
+        slot = &replica->peer_statuses.list[replica->peer_statuses.count++];
     }
     *slot = (struct replica_peer_status){.id = id};
     return slot;

@@ -11,7 +11,7 @@
 
 bool replica_read_pending(const struct replica *replica)
 {
-    return !TAILQ_EMPTY(&replica->reads);
+    return !TAILQ_EMPTY(&replica->reads.waiting);
 }
 
 void replica_freshness(const struct replica *replica, struct replica_freshness *out)
@@ -22,9 +22,9 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
 
     out->known_leader = replica->leader != 0;
     out->last_contact_ms = contact_ms == UINT64_MAX ? 0 : contact_ms;
-    if (replica->apply_failed) {
+    if (replica->apply.failed) {
         /* Entries that were committed since then are not in the state. */
-        const uint64_t failed_ms = replica_now_ms(replica) - replica->apply_failed_ms;
+        const uint64_t failed_ms = replica_now_ms(replica) - replica->apply.failed_ms;
 
         out->last_contact_ms = failed_ms > out->last_contact_ms ? failed_ms : out->last_contact_ms;
     }
@@ -32,7 +32,7 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
 
 bool replica_has_state(const struct replica *replica)
 {
-    return replica->applied_index > 0 || !replica->apply_failed;
+    return replica->apply.index > 0 || !replica->apply.failed;
 }
 
 /* The read is in no list any more. */
@@ -59,28 +59,23 @@ static void read_finish(struct replica *replica, struct replica_read *read,
     read->done(read->context, error, &freshness);
 }
 
-static uint64_t read_next_request(struct replica *replica)
-{
-    return ++replica->last_request;
-}
-
 /* Asks the core; the answer comes through replica_read_answered, perhaps before this returns. */
 static bool read_ask_core(struct replica *replica, raft_id from, uint64_t request, bool quorum)
 {
     const struct raft_event event = {.type = RAFT_EVENT_READ,
                                      .now_ms = replica_clock_ms(replica),
-                                     .read_token = read_next_request(replica),
+                                     .read_token = replica_next_request(replica),
                                      .read_quorum = quorum};
     int rc;
 
-    if (replica->token_count == REPLICA_TOKENS_MAX) {
+    if (replica->reads.token_count == REPLICA_TOKENS_MAX) {
         return false;
     }
-    replica->tokens[replica->token_count++] = (struct replica_token){
+    replica->reads.tokens[replica->reads.token_count++] = (struct replica_token){
         .token = event.read_token, .from = from, .request = from == 0 ? event.read_token : request};
     replica_step(replica, &event, &rc);
     if (rc != RAFT_OK) {
-        replica->token_count--;
+        replica->reads.token_count--;
         return false;
     }
     if (quorum) {
@@ -101,7 +96,7 @@ static void read_begin(struct replica *replica, struct replica_read *read,
     read->start_ns = uv_hrtime();
     read->index = 0;
     read->state = READ_QUEUED;
-    TAILQ_INSERT_TAIL(&replica->reads, read, entry);
+    TAILQ_INSERT_TAIL(&replica->reads.waiting, read, entry);
 }
 
 void replica_read(struct replica *replica, struct replica_read *read,
@@ -116,8 +111,8 @@ void replica_read(struct replica *replica, struct replica_read *read,
     }
     if (consistency == REPLICA_DEFAULT && replica->role == RAFT_LEADER &&
         raft_lease_valid(replica->raft, replica_clock_ms(replica)) &&
-        raft_term_at(replica->raft, replica->applied_index) == replica->term &&
-        replica->applied_index == raft_commit_index(replica->raft)) {
+        raft_term_at(replica->raft, replica->apply.index) == replica->term &&
+        replica->apply.index == raft_commit_index(replica->raft)) {
         /* The lease holds, and the store has all that this leader committed. */
         read->consistency = consistency;
         read->done = done;
@@ -126,14 +121,14 @@ void replica_read(struct replica *replica, struct replica_read *read,
         return;
     }
     read_begin(replica, read, consistency, done, context);
-    replica->reads_dirty = true;
+    replica->reads.dirty = true;
     replica_wake(replica);
 }
 
 void replica_read_cancel(struct replica *replica, struct replica_read *read)
 {
     if (read->state != READ_DONE) {
-        TAILQ_REMOVE(&replica->reads, read, entry);
+        TAILQ_REMOVE(&replica->reads.waiting, read, entry);
         read->state = READ_DONE;
     }
 }
@@ -141,7 +136,7 @@ void replica_read_cancel(struct replica *replica, struct replica_read *read)
 /* Moves on the reads that were asked about in message `request`. */
 static void read_answer_local(struct replica *replica, uint64_t request, bool ok, raft_index index)
 {
-    for (struct replica_read *read = TAILQ_FIRST(&replica->reads); read != NULL;
+    for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
          read = TAILQ_NEXT(read, entry)) {
         if (read->state != READ_SENT || read->index != request) {
             continue;
@@ -149,8 +144,8 @@ static void read_answer_local(struct replica *replica, uint64_t request, bool ok
         read->state = ok ? READ_WAITING : READ_QUEUED;
         read->index = ok ? index : 0;
     }
-    replica->reads_dirty = true;
-    if (!replica->in_turn) {
+    replica->reads.dirty = true;
+    if (!replica->loop.in_turn) {
         replica_wake(replica);
     }
 }
@@ -162,7 +157,7 @@ static void read_ask(struct replica *replica, bool quorum)
     size_t count = 0;
     bool asked;
 
-    for (struct replica_read *read = TAILQ_FIRST(&replica->reads); read != NULL;
+    for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
          read = TAILQ_NEXT(read, entry)) {
         if (read->state == READ_QUEUED && (read->consistency == REPLICA_CONSISTENT) == quorum) {
             if (request == 0) {
@@ -182,15 +177,19 @@ static void read_ask(struct replica *replica, bool quorum)
         asked = read_ask_core(replica, 0, 0, quorum);
     } else {
         buffer_clear(&replica->scratch);
-        message_put_read(&replica->scratch, read_next_request(replica), quorum);
+        message_put_read(&replica->scratch, replica_next_request(replica), quorum);
         asked = peers_send(replica->peers, replica->leader, MESSAGE_READ,
                            buffer_slice(&replica->scratch));
     }
     if (!asked) {
         read_answer_local(replica, request, false, 0);
-        replica->reads_dirty = false; /* Nobody can be asked now: the sweep tries again. */
-    } else if (replica->role != RAFT_LEADER || (quorum && replica->token_count > 0)) {
-        replica_pace_asked(replica, count);
+        replica->reads.dirty = false; /* Nobody can be asked now: the sweep tries again. */
+    } else if (replica->role != RAFT_LEADER || (quorum && replica->reads.token_count > 0)) {
+        const uint64_t until_ns = replica_pace_gather_reads_ns(count);
+
+        if (until_ns != 0) {
+            replica->reads.gather_until_ns = until_ns;
+        }
     }
 }
 
@@ -203,10 +202,10 @@ static bool read_serve(struct replica *replica)
 
     while (served) {
         served = false;
-        for (struct replica_read *read = TAILQ_FIRST(&replica->reads); read != NULL;
+        for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
              read = TAILQ_NEXT(read, entry)) {
-            if (read->state == READ_WAITING && read->index <= replica->applied_index) {
-                TAILQ_REMOVE(&replica->reads, read, entry);
+            if (read->state == READ_WAITING && read->index <= replica->apply.index) {
+                TAILQ_REMOVE(&replica->reads.waiting, read, entry);
                 read_finish(replica, read, REPLICA_OK);
                 any = served = true;
                 break;
@@ -218,24 +217,24 @@ static bool read_serve(struct replica *replica)
 
 void replica_read_turn(struct replica *replica)
 {
-    if (!replica->reads_dirty) {
+    if (!replica->reads.dirty) {
         return;
     }
-    replica->reads_dirty = false;
-    if (TAILQ_EMPTY(&replica->reads)) {
-        replica->pace.reads_ns = 0;
+    replica->reads.dirty = false;
+    if (TAILQ_EMPTY(&replica->reads.waiting)) {
+        replica->reads.gather_until_ns = 0;
         return;
     }
-    if (replica->pace.reads_ns > uv_hrtime()) {
+    if (replica->reads.gather_until_ns > uv_hrtime()) {
         /* Ask in the loop's next pass: by then the answered clients have sent new reads. */
         if (read_serve(replica)) {
-            replica->pace.reads_ns = 0;
+            replica->reads.gather_until_ns = 0;
             replica_wake(replica);
         }
-        replica->reads_dirty = true;
+        replica->reads.dirty = true;
         return;
     }
-    replica->pace.reads_ns = 0;
+    replica->reads.gather_until_ns = 0;
     if (replica->role == RAFT_LEADER ||
         (replica->leader != 0 && peers_is_up(replica->peers, replica->leader))) {
         read_ask(replica, false);
@@ -249,8 +248,8 @@ void replica_read_turn(struct replica *replica)
 /* The core's answer to read_ask_core. */
 void replica_read_answered(struct replica *replica, const struct raft_read *answer)
 {
-    for (size_t i = 0; i < replica->token_count; i++) {
-        const struct replica_token token = replica->tokens[i];
+    for (size_t i = 0; i < replica->reads.token_count; i++) {
+        const struct replica_token token = replica->reads.tokens[i];
         struct message_answer reply = {.request = token.request,
                                        .status = answer->status == RAFT_OK ? MESSAGE_OK
                                                                            : MESSAGE_NOT_LEADER,
@@ -260,7 +259,7 @@ void replica_read_answered(struct replica *replica, const struct raft_read *answ
         if (token.token != answer->token) {
             continue;
         }
-        replica->tokens[i] = replica->tokens[--replica->token_count];
+        replica->reads.tokens[i] = replica->reads.tokens[--replica->reads.token_count];
         if (token.from == 0) {
             read_answer_local(replica, token.request, answer->status == RAFT_OK, answer->index);
             return;
@@ -305,7 +304,7 @@ void replica_on_read_at(struct replica *replica, struct slice payload)
     read_answer_local(replica, answer.request, answer.status == MESSAGE_OK, answer.index);
     if (answer.status != MESSAGE_OK) {
         /* Do not ask again at once: wait for a new leader, or for the sweep. */
-        replica->reads_dirty = false;
+        replica->reads.dirty = false;
     }
 }
 
@@ -314,14 +313,14 @@ void replica_on_read_at(struct replica *replica, struct slice payload)
 /* What was asked of the old leader is asked of the new one. */
 void replica_read_leader_changed(struct replica *replica)
 {
-    for (struct replica_read *read = TAILQ_FIRST(&replica->reads); read != NULL;
+    for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
          read = TAILQ_NEXT(read, entry)) {
         if (read->state == READ_SENT) {
             read->state = READ_QUEUED;
             read->index = 0;
         }
     }
-    replica->reads_dirty = true;
+    replica->reads.dirty = true;
 }
 
 void replica_read_sweep(struct replica *replica, uint64_t now_ms)
@@ -330,13 +329,13 @@ void replica_read_sweep(struct replica *replica, uint64_t now_ms)
 
     while (failed) {
         failed = false;
-        for (struct replica_read *read = TAILQ_FIRST(&replica->reads); read != NULL;
+        for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
              read = TAILQ_NEXT(read, entry)) {
             if (now_ms >= read->deadline_ms) {
-                TAILQ_REMOVE(&replica->reads, read, entry);
+                TAILQ_REMOVE(&replica->reads.waiting, read, entry);
                 read_finish(replica, read,
-                            replica->apply_failed ? REPLICA_EFULLHERE : REPLICA_ENOLEADER);
-                replica->journal.refused++;
+                            replica->apply.failed ? REPLICA_EFULLHERE : REPLICA_ENOLEADER);
+                replica_journal_refused(replica);
                 failed = true;
                 break;
             }
@@ -346,19 +345,29 @@ void replica_read_sweep(struct replica *replica, uint64_t now_ms)
             }
         }
     }
-    if (!TAILQ_EMPTY(&replica->reads)) {
-        replica->reads_dirty = true;
+    if (!TAILQ_EMPTY(&replica->reads.waiting)) {
+        replica->reads.dirty = true;
         replica_wake(replica);
     }
 }
 
 void replica_read_stop(struct replica *replica)
 {
-    while (!TAILQ_EMPTY(&replica->reads)) {
+    while (!TAILQ_EMPTY(&replica->reads.waiting)) {
         struct replica_read *read;
 
-        read = TAILQ_FIRST(&replica->reads);
-        TAILQ_REMOVE(&replica->reads, read, entry);
+        read = TAILQ_FIRST(&replica->reads.waiting);
+        TAILQ_REMOVE(&replica->reads.waiting, read, entry);
         read_finish(replica, read, REPLICA_ESTOPPED);
     }
+}
+
+void replica_read_recheck(struct replica *replica)
+{
+    replica->reads.dirty = true;
+}
+
+void replica_read_init(struct replica *replica)
+{
+    TAILQ_INIT(&replica->reads.waiting);
 }

@@ -204,12 +204,12 @@ int replica_recover_write(struct replica *replica, const struct raft_state *stat
     }
     rc = recover_read(replica,
                       state->configuration != NULL ? state->configuration
-                                                   : &replica->newest.configuration,
+                                                   : &replica->snapshots.newest.configuration,
                       &configuration, path, err);
     if (rc != 0) {
         return rc;
     }
-    replica->recovered = true;
+    replica->recovery.done = true;
     if (recover_is_written(state, &configuration)) {
         log_write(LOG_INFO, REPLICA_LOG, "the configuration of peers.json was written before");
         return 0;
@@ -250,7 +250,7 @@ int replica_recover_end(struct replica *replica, struct errmsg *err)
     char path[RECOVER_PATH_BYTES_MAX];
     int rc;
 
-    if (!replica->recovered || !replica_recover_path(replica, path, sizeof(path))) {
+    if (!replica->recovery.done || !replica_recover_path(replica, path, sizeof(path))) {
         return 0;
     }
     /* The operator has decided who votes, and there may be nobody left to catch up with. What this
@@ -267,4 +267,20 @@ int replica_recover_end(struct replica *replica, struct errmsg *err)
     }
     log_write(LOG_INFO, REPLICA_LOG, "deleted peers.json file after successful recovery");
     return 0;
+}
+
+/* A leader whose log is ahead replaces entries of this server's log, as far back as the applied
+ * ones, and with them perhaps a configuration that was never committed. Then the operator's
+ * configuration is in force. */
+void replica_recover_complete(struct replica *replica, struct raft_state *state)
+{
+    const raft_index certain = replica->apply.index > 0 ? replica->apply.index : 1;
+
+    if (!replica->recovery.done || state->configuration_before == NULL ||
+        state->configuration_before->index <= certain) {
+        return;
+    }
+    replica->recovery.before = *state->configuration;
+    replica->recovery.before.index = certain;
+    state->configuration_before = &replica->recovery.before;
 }

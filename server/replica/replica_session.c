@@ -17,9 +17,9 @@ static void session_on_created(void *context, const struct session *session)
 {
     struct replica *replica = context;
 
-    if (replica->timers_term == replica->term && replica->role == RAFT_LEADER &&
+    if (replica->sessions.timers_term == replica->term && replica->role == RAFT_LEADER &&
         session->ttl_ms > 0 &&
-        session_timers_reset(replica->timers, &session->id, session->ttl_ms,
+        session_timers_reset(replica->sessions.timers, &session->id, session->ttl_ms,
                              replica_now_ms(replica)) != STORE_OK) {
         replica_fatal("out of memory");
     }
@@ -30,7 +30,7 @@ static void session_on_ended(void *context, const struct uuid *id, struct slice 
     struct replica *replica = context;
 
     (void)cause;
-    session_timers_remove(replica->timers, id);
+    session_timers_remove(replica->sessions.timers, id);
 }
 
 /* From any thread. */
@@ -65,11 +65,11 @@ void replica_session_start_timers(struct replica *replica)
     if (rc != STORE_OK) {
         return; /* timers_term is not set: tried again with the next turn. */
     }
-    session_timers_clear(replica->timers);
+    session_timers_clear(replica->sessions.timers);
     rc = session_scan_begin(&scan, &txn);
     if (rc == STORE_OK) {
         while ((rc = session_scan_next(&scan, &session)) == STORE_OK) {
-            if (session.ttl_ms > 0 && session_timers_reset(replica->timers, &session.id,
+            if (session.ttl_ms > 0 && session_timers_reset(replica->sessions.timers, &session.id,
                                                            session.ttl_ms, now_ms) != STORE_OK) {
                 replica_fatal("out of memory");
             }
@@ -78,10 +78,10 @@ void replica_session_start_timers(struct replica *replica)
     }
     store_read_end(&txn);
     if (rc == STORE_ENOTFOUND) {
-        replica->timers_term = replica->term;
-        replica->sessions_held_ms = 0; /* They begin now. */
+        replica->sessions.timers_term = replica->term;
+        replica->sessions.held_ms = 0; /* They begin now. */
         log_write(LOG_DEBUG, SESSION_LOG, "timers started: count=%zu",
-                  session_timers_count(replica->timers));
+                  session_timers_count(replica->sessions.timers));
     }
 }
 
@@ -104,10 +104,10 @@ static void session_on_expiry_done(void *context, enum replica_error error,
         metrics_time_ns(replica->options.metrics, METRIC_SESSION_TTL_INVALIDATE,
                         uv_hrtime() - expiry->start_ns);
     } else if (replica->role == RAFT_LEADER && !replica->stopping) {
-        (void)session_timers_retry(replica->timers, &expiry->id,
+        (void)session_timers_retry(replica->sessions.timers, &expiry->id,
                                    replica_now_ms(replica) + REPLICA_STALL_RETRY_MS);
     }
-    replica->expiries--;
+    replica->sessions.expiries--;
     free(expiry);
 }
 
@@ -115,21 +115,21 @@ static void session_on_expiry_done(void *context, enum replica_error error,
  * answered. No session is ended then: its owner could not have renewed it. */
 static bool session_waits(const struct replica *replica)
 {
-    return replica->apply_stalled || replica->apply_held;
+    return replica->apply.stalled || replica->apply.held;
 }
 
 static bool session_hold(struct replica *replica, uint64_t now_ms)
 {
     if (session_waits(replica)) {
-        if (replica->sessions_held_ms == 0) {
-            replica->sessions_held_ms = now_ms;
+        if (replica->sessions.held_ms == 0) {
+            replica->sessions.held_ms = now_ms;
         }
         return true;
     }
-    if (replica->sessions_held_ms != 0) {
-        session_timers_extend(replica->timers,
-                              duration_since_ms(replica->sessions_held_ms, now_ms));
-        replica->sessions_held_ms = 0;
+    if (replica->sessions.held_ms != 0) {
+        session_timers_extend(replica->sessions.timers,
+                              duration_since_ms(replica->sessions.held_ms, now_ms));
+        replica->sessions.held_ms = 0;
     }
     return false;
 }
@@ -153,25 +153,25 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
 {
     struct uuid id;
 
-    if (replica->role != RAFT_LEADER || replica->timers_term != replica->term) {
-        replica->sessions_held_ms = 0;
+    if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term) {
+        replica->sessions.held_ms = 0;
         return;
     }
     if (session_hold(replica, now_ms)) {
         return;
     }
-    while (replica->expiries < REPLICA_EXPIRIES_MAX &&
-           session_timers_next_ms(replica->timers) <= now_ms) {
-        struct session_renewal *last = session_timers_take_renewal(replica->timers);
+    while (replica->sessions.expiries < REPLICA_EXPIRIES_MAX &&
+           session_timers_next_ms(replica->sessions.timers) <= now_ms) {
+        struct session_renewal *last = session_timers_take_renewal(replica->sessions.timers);
         const struct journal_entry evidence = session_evidence(replica, last);
         struct session_expiry *expiry;
 
-        (void)session_timers_expire(replica->timers, now_ms, &id); /* It is due. */
+        (void)session_timers_expire(replica->sessions.timers, now_ms, &id); /* It is due. */
         expiry = malloc(sizeof(*expiry));
         if (expiry == NULL) {
             replica_fatal("out of memory");
         }
-        replica->expiries++;
+        replica->sessions.expiries++;
         expiry->replica = replica;
         expiry->id = id;
         expiry->start_ns = uv_hrtime();
@@ -188,14 +188,15 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
 
 uint64_t replica_session_next_ms(const struct replica *replica)
 {
-    const uint64_t due_ms = replica->role == RAFT_LEADER && replica->timers_term == replica->term &&
-                                    !session_waits(replica) &&
-                                    replica->expiries < REPLICA_EXPIRIES_MAX
-                                ? session_timers_next_ms(replica->timers)
-                                : UINT64_MAX;
+    const uint64_t due_ms =
+        replica->role == RAFT_LEADER && replica->sessions.timers_term == replica->term &&
+                !session_waits(replica) && replica->sessions.expiries < REPLICA_EXPIRIES_MAX
+            ? session_timers_next_ms(replica->sessions.timers)
+            : UINT64_MAX;
 
-    return replica->role == RAFT_LEADER && replica->reap_next_ms < due_ms ? replica->reap_next_ms
-                                                                          : due_ms;
+    return replica->role == RAFT_LEADER && replica->sessions.reap_next_ms < due_ms
+               ? replica->sessions.reap_next_ms
+               : due_ms;
 }
 
 /* --- what is forgotten with time --- */
@@ -237,19 +238,19 @@ void replica_session_reap(struct replica *replica)
     const uint64_t now_ms = replica_now_ms(replica);
     raft_index index = 0;
 
-    if (replica->role != RAFT_LEADER || now_ms < replica->reap_next_ms) {
+    if (replica->role != RAFT_LEADER || now_ms < replica->sessions.reap_next_ms) {
         return;
     }
-    replica->reap_next_ms = now_ms + REPLICA_REAP_MS;
-    if (replica->reap_mark_count == REPLICA_REAP_MARKS) {
-        index = replica->reap_marks[0].index;
-        memmove(replica->reap_marks, replica->reap_marks + 1,
-                (REPLICA_REAP_MARKS - 1) * sizeof(replica->reap_marks[0]));
-        replica->reap_mark_count--;
+    replica->sessions.reap_next_ms = now_ms + REPLICA_REAP_MS;
+    if (replica->sessions.reap_mark_count == REPLICA_REAP_MARKS) {
+        index = replica->sessions.reap_marks[0].index;
+        memmove(replica->sessions.reap_marks, replica->sessions.reap_marks + 1,
+                (REPLICA_REAP_MARKS - 1) * sizeof(replica->sessions.reap_marks[0]));
+        replica->sessions.reap_mark_count--;
     }
-    replica->reap_marks[replica->reap_mark_count].at_ms = now_ms;
-    replica->reap_marks[replica->reap_mark_count].index = replica->applied_index;
-    replica->reap_mark_count++;
+    replica->sessions.reap_marks[replica->sessions.reap_mark_count].at_ms = now_ms;
+    replica->sessions.reap_marks[replica->sessions.reap_mark_count].index = replica->apply.index;
+    replica->sessions.reap_mark_count++;
     if (session_nothing_to_reap(replica)) {
         return;
     }
@@ -281,14 +282,14 @@ static int session_touch(struct replica *replica, const struct uuid *id, struct 
     }
     rc = session_get(&txn, id, &session);
     *found = rc == STORE_OK;
-    if (*found && session.ttl_ms > 0 && replica->timers_term == replica->term) {
-        if (!session_timers_has(replica->timers, id)) {
+    if (*found && session.ttl_ms > 0 && replica->sessions.timers_term == replica->term) {
+        if (!session_timers_has(replica->sessions.timers, id)) {
             rc = SESSION_EENDING;
-        } else if (session_timers_reset(replica->timers, id, session.ttl_ms,
+        } else if (session_timers_reset(replica->sessions.timers, id, session.ttl_ms,
                                         replica_now_ms(replica)) != STORE_OK) {
             replica_fatal("out of memory");
         } else {
-            session_timers_renewed(replica->timers, id, replica_now_ms(replica), sender);
+            session_timers_renewed(replica->sessions.timers, id, replica_now_ms(replica), sender);
         }
     }
     store_read_end(&txn);
@@ -302,7 +303,7 @@ static void session_answer_remote(struct replica *replica,
     const struct message_answer answer = {.request = remote->request,
                                           .status = status,
                                           .error = SLICE_EMPTY,
-                                          .index = replica->applied_index,
+                                          .index = replica->apply.index,
                                           .found = found};
 
     buffer_clear(&replica->scratch);
@@ -319,7 +320,7 @@ static void session_on_remote_read(void *context, enum replica_error error,
     bool found = false;
 
     (void)freshness;
-    TAILQ_REMOVE(&replica->remote_renewals, remote, entry);
+    TAILQ_REMOVE(&replica->sessions.remote_renewals, remote, entry);
     if (error != REPLICA_OK || replica->role != RAFT_LEADER ||
         session_touch(replica, &remote->id, slice_from(remote->sender, remote->sender_size),
                       &found) != STORE_OK) {
@@ -353,7 +354,7 @@ void replica_on_renew(struct replica *replica, raft_id from, struct slice payloa
         free(remote);
         return;
     }
-    TAILQ_INSERT_TAIL(&replica->remote_renewals, remote, entry);
+    TAILQ_INSERT_TAIL(&replica->sessions.remote_renewals, remote, entry);
     /* A read's conditions are what a renewal needs: this server leads now, and has all that was
      * committed. */
     replica_read(replica, &remote->read, REPLICA_DEFAULT, session_on_remote_read, remote);
@@ -363,7 +364,7 @@ void replica_on_renew(struct replica *replica, raft_id from, struct slice payloa
 
 bool replica_session_pending(const struct replica *replica)
 {
-    return !TAILQ_EMPTY(&replica->renewals);
+    return !TAILQ_EMPTY(&replica->sessions.renewals);
 }
 
 void replica_session_renew(struct replica *replica, const struct uuid *id,
@@ -384,14 +385,14 @@ void replica_session_renew(struct replica *replica, const struct uuid *id,
     renewal->start_ms = replica_now_ms(replica);
     renewal->start_ns = uv_hrtime();
     renewal->state = READ_QUEUED;
-    TAILQ_INSERT_TAIL(&replica->renewals, renewal, entry);
+    TAILQ_INSERT_TAIL(&replica->sessions.renewals, renewal, entry);
     replica_wake(replica);
 }
 
 static void session_finish(struct replica *replica, struct replica_renewal *renewal,
                            enum replica_error error)
 {
-    TAILQ_REMOVE(&replica->renewals, renewal, entry);
+    TAILQ_REMOVE(&replica->sessions.renewals, renewal, entry);
     metrics_time_ns(replica->options.metrics, METRIC_SESSION_RENEW,
                     uv_hrtime() - renewal->start_ns);
     renewal->done(renewal->context, error, renewal->found);
@@ -421,8 +422,8 @@ void replica_on_renewed(struct replica *replica, struct slice payload)
         log_write(LOG_WARN, SESSION_LOG, "dropped a malformed answer");
         return;
     }
-    for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->renewals); renewal != NULL;
-         renewal = TAILQ_NEXT(renewal, entry)) {
+    for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
+         renewal != NULL; renewal = TAILQ_NEXT(renewal, entry)) {
         if (renewal->state == READ_SENT && renewal->request == answer.request) {
             if (answer.status == MESSAGE_OK) {
                 renewal->state = READ_WAITING;
@@ -446,9 +447,9 @@ static void session_on_local_read(void *context, enum replica_error error,
     struct replica *replica = local->replica;
 
     (void)freshness;
-    TAILQ_REMOVE(&replica->remote_renewals, local, entry);
-    for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->renewals); renewal != NULL;
-         renewal = TAILQ_NEXT(renewal, entry)) {
+    TAILQ_REMOVE(&replica->sessions.remote_renewals, local, entry);
+    for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
+         renewal != NULL; renewal = TAILQ_NEXT(renewal, entry)) {
         if (renewal->state != READ_SENT || renewal->request != local->request) {
             continue;
         }
@@ -457,7 +458,7 @@ static void session_on_local_read(void *context, enum replica_error error,
                 STORE_OK) {
             renewal->state = READ_QUEUED; /* The sweep's turn asks again. */
         } else {
-            renewal->index = replica->applied_index;
+            renewal->index = replica->apply.index;
             renewal->state = READ_WAITING;
             replica_wake(replica);
         }
@@ -475,10 +476,10 @@ static void session_ask_here(struct replica *replica, struct replica_renewal *re
         replica_fatal("out of memory");
     }
     local->replica = replica;
-    local->request = ++replica->last_request;
+    local->request = replica_next_request(replica);
     renewal->request = local->request;
     renewal->state = READ_SENT;
-    TAILQ_INSERT_TAIL(&replica->remote_renewals, local, entry);
+    TAILQ_INSERT_TAIL(&replica->sessions.remote_renewals, local, entry);
     replica_read(replica, &local->read, REPLICA_DEFAULT, session_on_local_read, local);
 }
 
@@ -487,7 +488,7 @@ static void session_ask_leader(struct replica *replica, struct replica_renewal *
     if (replica->leader == 0 || !peers_is_up(replica->peers, replica->leader)) {
         return;
     }
-    renewal->request = ++replica->last_request;
+    renewal->request = replica_next_request(replica);
     buffer_clear(&replica->scratch);
     message_put_renew(&replica->scratch, renewal->request, &renewal->id,
                       buffer_slice(&renewal->sender));
@@ -500,8 +501,8 @@ static void session_ask_leader(struct replica *replica, struct replica_renewal *
 
 void replica_session_turn(struct replica *replica)
 {
-    for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->renewals); renewal != NULL;
-         renewal = TAILQ_NEXT(renewal, entry)) {
+    for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
+         renewal != NULL; renewal = TAILQ_NEXT(renewal, entry)) {
         if (renewal->state != READ_QUEUED) {
             continue;
         }
@@ -518,14 +519,14 @@ void replica_session_applied(struct replica *replica)
 {
     struct replica_renewal *next;
 
-    if (replica->role == RAFT_LEADER && replica->timers_term != replica->term &&
-        raft_term_at(replica->raft, replica->applied_index) == replica->term) {
+    if (replica->role == RAFT_LEADER && replica->sessions.timers_term != replica->term &&
+        raft_term_at(replica->raft, replica->apply.index) == replica->term) {
         replica_session_start_timers(replica);
     }
-    for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->renewals); renewal != NULL;
-         renewal = next) {
+    for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
+         renewal != NULL; renewal = next) {
         next = TAILQ_NEXT(renewal, entry);
-        if (renewal->state == READ_WAITING && renewal->index <= replica->applied_index) {
+        if (renewal->state == READ_WAITING && renewal->index <= replica->apply.index) {
             session_finish(replica, renewal, REPLICA_OK);
         }
     }
@@ -534,12 +535,12 @@ void replica_session_applied(struct replica *replica)
 void replica_session_leader_changed(struct replica *replica)
 {
     if (replica->role != RAFT_LEADER) {
-        session_timers_clear(replica->timers);
-        replica->timers_term = 0;
-        replica->reap_mark_count = 0;
+        session_timers_clear(replica->sessions.timers);
+        replica->sessions.timers_term = 0;
+        replica->sessions.reap_mark_count = 0;
     }
-    for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->renewals); renewal != NULL;
-         renewal = TAILQ_NEXT(renewal, entry)) {
+    for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
+         renewal != NULL; renewal = TAILQ_NEXT(renewal, entry)) {
         if (renewal->state == READ_SENT) {
             renewal->state = READ_QUEUED; /* Renewing twice does no harm. */
         }
@@ -551,38 +552,55 @@ void replica_session_sweep(struct replica *replica, uint64_t now_ms)
     const uint64_t hold_ms = replica->options.rpc_hold_timeout_ms;
     struct replica_renewal *next;
 
-    for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->renewals); renewal != NULL;
-         renewal = next) {
+    for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
+         renewal != NULL; renewal = next) {
         next = TAILQ_NEXT(renewal, entry);
         if (duration_since_ms(renewal->start_ms, now_ms) >= hold_ms) {
-            replica->journal.refused++;
+            replica_journal_refused(replica);
             session_finish(replica, renewal, REPLICA_ENOLEADER);
         } else if (renewal->state == READ_SENT && replica->role != RAFT_LEADER &&
                    duration_since_ms(renewal->sent_ms, now_ms) >= REPLICA_RESEND_MS) {
             renewal->state = READ_QUEUED;
         }
     }
-    if (!TAILQ_EMPTY(&replica->renewals)) {
+    if (!TAILQ_EMPTY(&replica->sessions.renewals)) {
         replica_wake(replica);
     }
 }
 
 void replica_session_stop(struct replica *replica)
 {
-    while (!TAILQ_EMPTY(&replica->renewals)) {
+    while (!TAILQ_EMPTY(&replica->sessions.renewals)) {
         struct replica_renewal *renewal;
 
-        renewal = TAILQ_FIRST(&replica->renewals);
-        TAILQ_REMOVE(&replica->renewals, renewal, entry);
+        renewal = TAILQ_FIRST(&replica->sessions.renewals);
+        TAILQ_REMOVE(&replica->sessions.renewals, renewal, entry);
         renewal->done(renewal->context, REPLICA_ESTOPPED, false);
         buffer_deinit(&renewal->sender);
         free(renewal);
     }
-    while (!TAILQ_EMPTY(&replica->remote_renewals)) {
+    while (!TAILQ_EMPTY(&replica->sessions.remote_renewals)) {
         struct replica_remote_renewal *remote;
 
-        remote = TAILQ_FIRST(&replica->remote_renewals);
-        TAILQ_REMOVE(&replica->remote_renewals, remote, entry);
+        remote = TAILQ_FIRST(&replica->sessions.remote_renewals);
+        TAILQ_REMOVE(&replica->sessions.remote_renewals, remote, entry);
         free(remote); /* Its read was ended before. */
     }
+}
+
+bool replica_session_init(struct replica *replica)
+{
+    TAILQ_INIT(&replica->sessions.renewals);
+    TAILQ_INIT(&replica->sessions.remote_renewals);
+    return session_timers_new(&replica->sessions.timers) == STORE_OK;
+}
+
+void replica_session_deinit(struct replica *replica)
+{
+    session_timers_free(replica->sessions.timers);
+}
+
+void replica_session_paused(struct replica *replica, uint64_t pause_ms)
+{
+    session_timers_extend(replica->sessions.timers, pause_ms);
 }

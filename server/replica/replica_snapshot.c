@@ -9,6 +9,7 @@
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
+#include "server/snapshot/archive.h"
 
 #define SNAPSHOT_LOG "agent.server.snapshot"
 
@@ -60,7 +61,7 @@ static void snapshot_on_worked(uv_work_t *request, int status)
     struct replica *replica = work->replica;
 
     (void)status;
-    replica->snapshot_work = NULL;
+    replica->snapshots.work = NULL;
     if (!replica->stopping) {
         switch (work->step) {
         case SNAPSHOT_TAKE:
@@ -87,7 +88,7 @@ static void snapshot_start(struct replica *replica, enum snapshot_step step,
 {
     struct replica_snapshot_work *work = calloc(1, sizeof(*work));
 
-    assert(replica->snapshot_work == NULL);
+    assert(replica->snapshots.work == NULL);
     if (work == NULL) {
         replica_fatal("out of memory");
     }
@@ -96,14 +97,14 @@ static void snapshot_start(struct replica *replica, enum snapshot_step step,
     work->step = step;
     work->start_ms = replica_now_ms(replica);
     work->start_ns = uv_hrtime();
-    work->dir = replica->snapshots;
+    work->dir = replica->snapshots.dir;
     work->store = replica->store;
     work->writer = writer;
     work->receive = receive;
     if (meta != NULL) {
         work->meta = *meta;
     }
-    replica->snapshot_work = work;
+    replica->snapshots.work = work;
     if (uv_queue_work(replica->options.loop, &work->request, snapshot_on_work,
                       snapshot_on_worked) != 0) {
         replica_fatal("cannot start a worker");
@@ -114,19 +115,19 @@ static void snapshot_start(struct replica *replica, enum snapshot_step step,
 
 void replica_store_hold(struct replica *replica)
 {
-    replica->store_holds++;
+    replica->snapshots.store_holds++;
 }
 
 void replica_store_release(struct replica *replica)
 {
-    assert(replica->store_holds > 0);
-    replica->store_holds--;
+    assert(replica->snapshots.store_holds > 0);
+    replica->snapshots.store_holds--;
 }
 
 bool replica_configuration(const struct replica *replica, struct raft_configuration *out)
 {
     const struct raft_configuration *configuration =
-        raft_configuration_at(replica->raft, replica->applied_index);
+        raft_configuration_at(replica->raft, replica->apply.index);
 
     if (configuration == NULL) {
         return false;
@@ -143,9 +144,10 @@ static void snapshot_trim_log(struct replica *replica)
 {
     const raft_index trailing = replica->options.limits.trailing_logs;
     char message[WAL_ERROR_BYTES_MAX];
-    raft_index keep = replica->newest.index;
+    raft_index keep = replica->snapshots.newest.index;
 
-    wal_snapshot_synced(replica->wal, replica->newest.index, replica->newest.term);
+    wal_snapshot_synced(replica->wal, replica->snapshots.newest.index,
+                        replica->snapshots.newest.term);
     if (keep <= trailing) {
         return;
     }
@@ -165,7 +167,7 @@ static void snapshot_taken(struct replica *replica, struct replica_snapshot_work
                   work->err.text);
         return;
     }
-    replica->newest = work->meta;
+    replica->snapshots.newest = work->meta;
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_SNAPSHOT_PERSIST,
                     uv_hrtime() - work->start_ns);
     log_write(LOG_INFO, SNAPSHOT_LOG, "snapshot taken: index=%llu term=%llu bytes=%llu",
@@ -186,26 +188,26 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
     struct snapshot_writer *writer;
     struct errmsg err;
 
-    if (now_ms < replica->snapshot_next_ms) {
+    if (now_ms < replica->snapshots.next_ms) {
         return;
     }
-    replica->snapshot_next_ms = now_ms + limits->snapshot_interval_ms;
-    if (replica->applied_index < replica->newest.index + limits->snapshot_threshold) {
+    replica->snapshots.next_ms = now_ms + limits->snapshot_interval_ms;
+    if (replica->apply.index < replica->snapshots.newest.index + limits->snapshot_threshold) {
         return;
     }
     /* A large state is not written again for the sake of a small log: else the cost of a write
      * would grow with the state (Raft dissertation 5.1.2). */
-    if (wal_disk_bytes(replica->wal) < replica->newest.bytes / REPLICA_SNAPSHOT_PER_LOG) {
+    if (wal_disk_bytes(replica->wal) < replica->snapshots.newest.bytes / REPLICA_SNAPSHOT_PER_LOG) {
         return;
     }
-    configuration = raft_configuration_at(replica->raft, replica->applied_index);
+    configuration = raft_configuration_at(replica->raft, replica->apply.index);
     if (configuration == NULL) {
         return; /* The configuration is changing: the next look takes the snapshot. */
     }
     const uint64_t start_ns = uv_hrtime();
 
-    if (snapshot_writer_begin(replica->snapshots, replica->store, configuration, &writer, &err) !=
-        SNAPSHOT_OK) {
+    if (snapshot_writer_begin(replica->snapshots.dir, replica->store, configuration, &writer,
+                              &err) != SNAPSHOT_OK) {
         log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot take a snapshot, will be tried again: %s",
                   err.text);
         return;
@@ -221,7 +223,7 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
  * is being sent it, so it is in the page cache. */
 void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice payload)
 {
-    const struct snapshot_meta *newest = &replica->newest;
+    const struct snapshot_meta *newest = &replica->snapshots.newest;
     struct message_snapshot asked;
     struct snapshot_file file;
     struct errmsg err;
@@ -235,7 +237,7 @@ void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice
     if (newest->index == 0) {
         return; /* The snapshot is not written yet: the other server asks again. */
     }
-    if (snapshot_file_open(replica->snapshots, newest, &file, &err) != SNAPSHOT_OK) {
+    if (snapshot_file_open(replica->snapshots.dir, newest, &file, &err) != SNAPSHOT_OK) {
         log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot send the snapshot: %s", err.text);
         return;
     }
@@ -265,26 +267,26 @@ void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice
 
 static void snapshot_ask(struct replica *replica, uint64_t now_ms)
 {
-    struct message_snapshot question = {.index = replica->fetch.meta.index,
-                                        .term = replica->fetch.meta.term,
-                                        .bytes = replica->fetch.meta.bytes,
-                                        .checksum = replica->fetch.meta.checksum,
+    struct message_snapshot question = {.index = replica->snapshots.fetch.meta.index,
+                                        .term = replica->snapshots.fetch.meta.term,
+                                        .bytes = replica->snapshots.fetch.meta.bytes,
+                                        .checksum = replica->snapshots.fetch.meta.checksum,
                                         .data = SLICE_EMPTY};
 
-    if (replica->fetch.receive != NULL) {
-        question.offset = snapshot_receive_offset(replica->fetch.receive);
+    if (replica->snapshots.fetch.receive != NULL) {
+        question.offset = snapshot_receive_offset(replica->snapshots.fetch.receive);
     }
-    replica->fetch.asked_ms = now_ms;
+    replica->snapshots.fetch.asked_ms = now_ms;
     buffer_clear(&replica->scratch);
     message_put_snapshot(&replica->scratch, &question);
-    (void)peers_send(replica->peers, replica->fetch.from, MESSAGE_SNAPSHOT_GET,
+    (void)peers_send(replica->peers, replica->snapshots.fetch.from, MESSAGE_SNAPSHOT_GET,
                      buffer_slice(&replica->scratch));
 }
 
 static void snapshot_fetch_end(struct replica *replica)
 {
-    snapshot_receive_free(replica->fetch.receive);
-    memset(&replica->fetch, 0, sizeof(replica->fetch));
+    snapshot_receive_free(replica->snapshots.fetch.receive);
+    memset(&replica->snapshots.fetch, 0, sizeof(replica->snapshots.fetch));
 }
 
 /* As a rule there is no room for the snapshot. The core asks for it all the time, so this is logged
@@ -293,9 +295,9 @@ static void snapshot_fetch_failed(struct replica *replica, const struct errmsg *
 {
     const uint64_t now_ms = replica_now_ms(replica);
 
-    replica->fetch_retry_ms = now_ms + REPLICA_SNAPSHOT_RETRY_MS;
-    if (now_ms >= replica->fetch_log_ms) {
-        replica->fetch_log_ms = now_ms + REPLICA_SNAPSHOT_LOG_MS;
+    replica->snapshots.fetch_retry_ms = now_ms + REPLICA_SNAPSHOT_RETRY_MS;
+    if (now_ms >= replica->snapshots.fetch_log_ms) {
+        replica->snapshots.fetch_log_ms = now_ms + REPLICA_SNAPSHOT_LOG_MS;
         log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot receive a snapshot, will be tried again: %s",
                   err->text);
     }
@@ -307,16 +309,17 @@ void replica_snapshot_want(struct replica *replica, raft_id from, raft_index ind
 {
     const uint64_t now_ms = replica_now_ms(replica);
 
-    if (replica->snapshots == NULL || replica->fetch.from != 0 || replica->snapshot_work != NULL ||
-        replica->load_waits.index > 0 || replica->stopping || now_ms < replica->fetch_retry_ms) {
+    if (replica->snapshots.dir == NULL || replica->snapshots.fetch.from != 0 ||
+        replica->snapshots.work != NULL || replica->snapshots.load_waits.index > 0 ||
+        replica->stopping || now_ms < replica->snapshots.fetch_retry_ms) {
         return;
     }
-    if (now_ms >= replica->fetch_log_ms) {
+    if (now_ms >= replica->snapshots.fetch_log_ms) {
         log_write(LOG_INFO, SNAPSHOT_LOG, "fetching a snapshot from the leader: index>=%llu",
                   (unsigned long long)index);
     }
-    replica->fetch.from = from;
-    replica->fetch.index = index;
+    replica->snapshots.fetch.from = from;
+    replica->snapshots.fetch.index = index;
     snapshot_ask(replica, now_ms);
 }
 
@@ -329,16 +332,18 @@ static bool snapshot_fetch_begin(struct replica *replica, const struct message_s
                                   .checksum = chunk->checksum};
     struct errmsg err;
 
-    if (replica->fetch.receive != NULL && replica->fetch.meta.index == offer.index &&
-        replica->fetch.meta.term == offer.term && replica->fetch.meta.bytes == offer.bytes &&
-        replica->fetch.meta.checksum == offer.checksum) {
+    if (replica->snapshots.fetch.receive != NULL &&
+        replica->snapshots.fetch.meta.index == offer.index &&
+        replica->snapshots.fetch.meta.term == offer.term &&
+        replica->snapshots.fetch.meta.bytes == offer.bytes &&
+        replica->snapshots.fetch.meta.checksum == offer.checksum) {
         return true;
     }
-    snapshot_receive_free(replica->fetch.receive);
-    replica->fetch.receive = NULL;
-    replica->fetch.meta = offer;
-    if (snapshot_receive_begin(replica->snapshots, &offer, &replica->fetch.receive, &err) !=
-        SNAPSHOT_OK) {
+    snapshot_receive_free(replica->snapshots.fetch.receive);
+    replica->snapshots.fetch.receive = NULL;
+    replica->snapshots.fetch.meta = offer;
+    if (snapshot_receive_begin(replica->snapshots.dir, &offer, &replica->snapshots.fetch.receive,
+                               &err) != SNAPSHOT_OK) {
         snapshot_fetch_failed(replica, &err);
         return false;
     }
@@ -356,24 +361,24 @@ void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct sli
         log_write(LOG_WARN, SNAPSHOT_LOG, "dropped a malformed piece of a snapshot");
         return;
     }
-    if (from != replica->fetch.from || chunk.index < replica->fetch.index ||
+    if (from != replica->snapshots.fetch.from || chunk.index < replica->snapshots.fetch.index ||
         !snapshot_fetch_begin(replica, &chunk)) {
         return;
     }
-    rc = snapshot_receive_chunk(replica->fetch.receive, chunk.offset, chunk.data, &err);
+    rc = snapshot_receive_chunk(replica->snapshots.fetch.receive, chunk.offset, chunk.data, &err);
     if (rc != SNAPSHOT_OK && rc != SNAPSHOT_EINVAL) {
         snapshot_fetch_failed(replica, &err);
         return;
     }
-    if (!snapshot_receive_complete(replica->fetch.receive)) {
+    if (!snapshot_receive_complete(replica->snapshots.fetch.receive)) {
         snapshot_ask(replica, replica_now_ms(replica));
         return;
     }
-    if (replica->snapshot_work != NULL) {
+    if (replica->snapshots.work != NULL) {
         return; /* A worker is busy: ask for the last piece again, until it is not. */
     }
-    receive = replica->fetch.receive;
-    replica->fetch.receive = NULL;
+    receive = replica->snapshots.fetch.receive;
+    replica->snapshots.fetch.receive = NULL;
     snapshot_fetch_end(replica);
     snapshot_start(replica, SNAPSHOT_FINISH, NULL, receive, NULL);
 }
@@ -397,22 +402,23 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
                   work->err.text);
         return;
     }
-    if (work->meta.index > replica->newest.index) { /* Else one was taken here meanwhile. */
-        replica->newest = work->meta;
+    if (work->meta.index >
+        replica->snapshots.newest.index) { /* Else one was taken here meanwhile. */
+        replica->snapshots.newest = work->meta;
         wal_snapshot_synced(replica->wal, work->meta.index, work->meta.term);
     }
     if (!raft_snapshot_wanted(replica->raft, work->meta.index, work->meta.term) ||
-        work->meta.index <= replica->applied_index) {
+        work->meta.index <= replica->apply.index) {
         return; /* The log has caught up meanwhile. */
     }
     if (replica->long_work != NULL) {
         return; /* Somebody writes to the state just now: the core will ask again. */
     }
     (void)replica_apply_flush(replica); /* Failed: the snapshot has those writes, too. */
-    replica->apply_held = true;
+    replica_apply_hold(replica, true);
     replica_step(replica, &event, &rc);
     if (rc != RAFT_OK) {
-        replica->apply_held = false;
+        replica_apply_hold(replica, false);
         log_write(LOG_WARN, SNAPSHOT_LOG, "the snapshot is not needed any more: %s",
                   raft_strerror(rc));
         return;
@@ -425,16 +431,16 @@ void replica_snapshot_wait(struct replica *replica, const struct snapshot_meta *
                            const char *why, uint64_t start_ms)
 {
     assert(rc == SNAPSHOT_EFULL || rc == SNAPSHOT_ENOMEM);
-    if (!replica->apply_failed) {
+    if (!replica->apply.failed) {
         log_write(LOG_ERROR, SNAPSHOT_LOG,
                   "the snapshot has no room beside the present state: this server %s until there "
                   "is, and follows the others then: index=%llu applied_index=%llu: %s",
-                  replica->applied_index > 0 ? "goes on showing the old state"
-                                             : "has none and answers nothing from it",
-                  (unsigned long long)meta->index, (unsigned long long)replica->applied_index, why);
+                  replica->apply.index > 0 ? "goes on showing the old state"
+                                           : "has none and answers nothing from it",
+                  (unsigned long long)meta->index, (unsigned long long)replica->apply.index, why);
     }
-    replica->apply_held = true;
-    replica->load_waits = *meta;
+    replica_apply_hold(replica, true);
+    replica->snapshots.load_waits = *meta;
     replica_apply_replace_failed(replica, rc == SNAPSHOT_EFULL ? STORE_EFULL : STORE_ENOMEM,
                                  start_ms);
 }
@@ -452,14 +458,13 @@ static void snapshot_loaded(struct replica *replica, struct replica_snapshot_wor
                     uv_hrtime() - work->start_ns);
     log_write(LOG_INFO, SNAPSHOT_LOG, "snapshot installed: index=%llu term=%llu",
               (unsigned long long)work->meta.index, (unsigned long long)work->meta.term);
-    replica->applied_index = work->meta.index;
-    replica->applied_term = work->meta.term;
-    replica->apply_held = false;
-    memset(&replica->load_waits, 0, sizeof(replica->load_waits));
+    replica_apply_advance(replica, work->meta.index, work->meta.term);
+    replica_apply_hold(replica, false);
+    memset(&replica->snapshots.load_waits, 0, sizeof(replica->snapshots.load_waits));
     replica_apply_succeeded(replica);
     replica_write_skipped(replica, work->meta.index);
     watch_table_wake_all(replica->options.watches);
-    replica->reads_dirty = true;
+    replica_read_recheck(replica);
     replica_bootstrap_dial(replica);
 }
 
@@ -467,22 +472,22 @@ static void snapshot_loaded(struct replica *replica, struct replica_snapshot_wor
 
 void replica_snapshot_turn(struct replica *replica, uint64_t now_ms)
 {
-    if (replica->snapshots == NULL) {
+    if (replica->snapshots.dir == NULL) {
         return;
     }
-    if (replica->fetch.from != 0 &&
-        duration_since_ms(replica->fetch.asked_ms, now_ms) >= REPLICA_SNAPSHOT_ASK_MS) {
-        if (replica->role == RAFT_LEADER || replica->fetch.from != replica->leader) {
+    if (replica->snapshots.fetch.from != 0 &&
+        duration_since_ms(replica->snapshots.fetch.asked_ms, now_ms) >= REPLICA_SNAPSHOT_ASK_MS) {
+        if (replica->role == RAFT_LEADER || replica->snapshots.fetch.from != replica->leader) {
             snapshot_fetch_end(replica); /* What was received is kept on disk. */
         } else {
             snapshot_ask(replica, now_ms);
         }
     }
-    if (replica->load_waits.index > 0 && !replica->apply_stalled &&
-        replica->snapshot_work == NULL) {
-        snapshot_start(replica, SNAPSHOT_LOAD, NULL, NULL, &replica->load_waits);
+    if (replica->snapshots.load_waits.index > 0 && !replica->apply.stalled &&
+        replica->snapshots.work == NULL) {
+        snapshot_start(replica, SNAPSHOT_LOAD, NULL, NULL, &replica->snapshots.load_waits);
     }
-    if (replica->snapshot_work == NULL && !replica->apply_held) {
+    if (replica->snapshots.work == NULL && !replica->apply.held) {
         snapshot_consider(replica, now_ms);
     }
 }
@@ -490,14 +495,45 @@ void replica_snapshot_turn(struct replica *replica, uint64_t now_ms)
 /* Ends workers: they use what is closed next. */
 void replica_snapshot_stop(struct replica *replica)
 {
-    if (replica->snapshot_work != NULL) {
-        atomic_store(&replica->snapshot_work->task.cancel, true);
+    if (replica->snapshots.work != NULL) {
+        atomic_store(&replica->snapshots.work->task.cancel, true);
     }
-    while (replica->snapshot_work != NULL || replica->long_work != NULL ||
-           replica->store_holds > 0) {
+    while (replica->snapshots.work != NULL || replica->long_work != NULL ||
+           replica->snapshots.store_holds > 0) {
         (void)uv_run(replica->options.loop, UV_RUN_ONCE);
     }
-    if (replica->snapshots != NULL) {
+    if (replica->snapshots.dir != NULL) {
         snapshot_fetch_end(replica);
     }
+}
+
+int replica_snapshot_open(struct replica *replica, struct errmsg *err)
+{
+    const char *data_dir = replica->options.data_dir;
+    char path[4096];
+    int rc;
+
+    if (data_dir == NULL) {
+        return 0;
+    }
+    archive_clean(data_dir);
+    (void)snprintf(path, sizeof(path), "%s/snapshots", data_dir);
+    rc = snapshot_dir_open(path, &replica->snapshots.dir, err);
+    if (rc == SNAPSHOT_OK) {
+        rc = snapshot_prune(replica->snapshots.dir, SNAPSHOT_LIST_MAX,
+                            err); /* a crash's leftovers */
+    }
+    if (rc == SNAPSHOT_OK) {
+        rc = snapshot_latest(replica->snapshots.dir, &replica->snapshots.newest, err);
+        if (rc == SNAPSHOT_ENOTFOUND) {
+            memset(&replica->snapshots.newest, 0, sizeof(replica->snapshots.newest));
+            return 0;
+        }
+    }
+    return rc;
+}
+
+void replica_snapshot_deinit(struct replica *replica)
+{
+    snapshot_dir_close(replica->snapshots.dir);
 }

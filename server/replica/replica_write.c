@@ -17,8 +17,8 @@ static size_t write_bucket(raft_index index)
 
 bool replica_write_pending(const struct replica *replica)
 {
-    return !TAILQ_EMPTY(&replica->queued) || !TAILQ_EMPTY(&replica->sent) ||
-           replica->logged_count > 0;
+    return !TAILQ_EMPTY(&replica->writes.queued) || !TAILQ_EMPTY(&replica->writes.sent) ||
+           replica->writes.logged_count > 0;
 }
 
 /* --- taking proposals --- */
@@ -52,9 +52,9 @@ void replica_propose(struct replica *replica, struct slice command, replica_prop
     proposal->index = 0;
     proposal->command_size = command.size;
     memcpy(proposal->command, command.data, command.size);
-    TAILQ_INSERT_TAIL(&replica->queued, proposal, entry);
-    replica->queued_bytes += write_bytes(proposal);
-    replica->queued_count++;
+    TAILQ_INSERT_TAIL(&replica->writes.queued, proposal, entry);
+    replica->writes.queued_bytes += write_bytes(proposal);
+    replica->writes.queued_count++;
     replica_wake(replica);
 }
 
@@ -67,20 +67,20 @@ static void write_fail(struct replica_proposal *proposal, enum replica_error err
 
 static void write_unqueue(struct replica *replica, struct replica_proposal *proposal)
 {
-    TAILQ_REMOVE(&replica->queued, proposal, entry);
-    assert(TAILQ_FIRST(&replica->queued) != proposal);
-    assert(TAILQ_LAST(&replica->queued, replica_proposals) != proposal);
-    assert(replica->queued_bytes >= write_bytes(proposal));
-    replica->queued_bytes -= write_bytes(proposal);
-    replica->queued_count--;
+    TAILQ_REMOVE(&replica->writes.queued, proposal, entry);
+    assert(TAILQ_FIRST(&replica->writes.queued) != proposal);
+    assert(TAILQ_LAST(&replica->writes.queued, replica_proposals) != proposal);
+    assert(replica->writes.queued_bytes >= write_bytes(proposal));
+    replica->writes.queued_bytes -= write_bytes(proposal);
+    replica->writes.queued_count--;
 }
 
 static void write_requeue(struct replica *replica, struct replica_proposal *proposal)
 {
     proposal->state = PROPOSAL_QUEUED;
-    TAILQ_INSERT_TAIL(&replica->queued, proposal, entry);
-    replica->queued_bytes += write_bytes(proposal);
-    replica->queued_count++;
+    TAILQ_INSERT_TAIL(&replica->writes.queued, proposal, entry);
+    replica->writes.queued_bytes += write_bytes(proposal);
+    replica->writes.queued_count++;
 }
 
 static void write_logged(struct replica *replica, struct replica_proposal *proposal, uint64_t term,
@@ -89,8 +89,8 @@ static void write_logged(struct replica *replica, struct replica_proposal *propo
     proposal->state = PROPOSAL_LOGGED;
     proposal->term = term;
     proposal->index = index;
-    TAILQ_INSERT_TAIL(&replica->logged[write_bucket(index)], proposal, entry);
-    replica->logged_count++;
+    TAILQ_INSERT_TAIL(&replica->writes.logged[write_bucket(index)], proposal, entry);
+    replica->writes.logged_count++;
 }
 
 /* --- refusals --- */
@@ -102,7 +102,7 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
         return REPLICA_ETOOLARGE;
     }
     replica_space_check(replica, command.size);
-    if (atomic_load(&replica->log_full)) {
+    if (atomic_load(&replica->log.full)) {
         return REPLICA_ELOGFULL;
     }
     if (replica->disk.helpless) {
@@ -110,7 +110,7 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
     }
     /* Only a leader refuses writes to keep space free: a follower must apply what the leader
      * commits anyway, and does so until an apply fails. */
-    if (((replica->space.store_full && replica->role == RAFT_LEADER) || replica->apply_stalled) &&
+    if (((replica->space.store_full && replica->role == RAFT_LEADER) || replica->apply.stalled) &&
         command_grows(command)) {
         return REPLICA_EFULL;
     }
@@ -158,32 +158,33 @@ void replica_on_propose(struct replica *replica, raft_id from, struct slice payl
 
         refusal = command_valid(command) ? write_refusal(replica, command) : REPLICA_EUNKNOWN;
     }
-    batch.offset = replica->remote_bytes.size;
+    batch.offset = replica->writes.remote_bytes.size;
     batch.size = (size_t)(commands.end - commands.at);
     if (refusal == REPLICA_OK &&
-        replica->remote_bytes.size + batch.size > REPLICA_REMOTE_BYTES_MAX) {
+        replica->writes.remote_bytes.size + batch.size > REPLICA_REMOTE_BYTES_MAX) {
         refusal = REPLICA_EBUSY;
     }
     if (refusal != REPLICA_OK) {
         write_answer_remote(replica, &batch, MESSAGE_FAILED, refusal, 0, 0);
         return;
     }
-    if (replica->remote_count == replica->remote_capacity) {
-        const size_t capacity = replica->remote_capacity == 0 ? 16 : 2 * replica->remote_capacity;
+    if (replica->writes.remote_count == replica->writes.remote_capacity) {
+        const size_t capacity =
+            replica->writes.remote_capacity == 0 ? 16 : 2 * replica->writes.remote_capacity;
         struct replica_remote_batch *grown =
-            realloc(replica->remote, capacity * sizeof(*replica->remote));
+            realloc(replica->writes.remote, capacity * sizeof(*replica->writes.remote));
 
         if (grown == NULL) {
             replica_fatal("out of memory");
         }
-        replica->remote = grown;
-        replica->remote_capacity = capacity;
+        replica->writes.remote = grown;
+        replica->writes.remote_capacity = capacity;
     }
-    buffer_append(&replica->remote_bytes, commands.at, batch.size);
-    if (replica->remote_bytes.failed) {
+    buffer_append(&replica->writes.remote_bytes, commands.at, batch.size);
+    if (replica->writes.remote_bytes.failed) {
         replica_fatal("out of memory");
     }
-    replica->remote[replica->remote_count++] = batch;
+    replica->writes.remote[replica->writes.remote_count++] = batch;
 }
 
 /* Adds a command to the turn's batch, stamped with this leader's clock. */
@@ -195,7 +196,7 @@ static void write_batch_add(struct replica *replica, size_t *count, char *comman
     if (command_type_of(slice_from(command, size)) == COMMAND_ATTESTED) {
         command_stamp_wall(command, wall_now_ms());
     }
-    replica->batch[(*count)++] =
+    replica->writes.batch[(*count)++] =
         (struct raft_entry){.type = RAFT_ENTRY_COMMAND, .data = command, .size = size};
 }
 
@@ -239,8 +240,8 @@ static void write_collect_start(struct replica *replica, struct write_turn *turn
 static void write_collect_remote(struct replica *replica, struct write_turn *turn)
 {
     turn->remote_at = turn->count;
-    while (turn->remote_taken < replica->remote_count) {
-        const struct replica_remote_batch *batch = &replica->remote[turn->remote_taken];
+    while (turn->remote_taken < replica->writes.remote_count) {
+        const struct replica_remote_batch *batch = &replica->writes.remote[turn->remote_taken];
         struct reader reader;
 
         if (turn->bytes > 0 && (turn->count + batch->count > REPLICA_TURN_COMMANDS_MAX ||
@@ -248,12 +249,13 @@ static void write_collect_remote(struct replica *replica, struct write_turn *tur
             return;
         }
         assert(turn->count + batch->count <= REPLICA_BATCH_MAX);
-        reader = reader_from(slice_from(replica->remote_bytes.data + batch->offset, batch->size));
+        reader =
+            reader_from(slice_from(replica->writes.remote_bytes.data + batch->offset, batch->size));
         for (uint32_t i = 0; i < batch->count; i++) {
             const struct slice command = reader_string(&reader);
-            const size_t offset = (size_t)(command.data - replica->remote_bytes.data);
+            const size_t offset = (size_t)(command.data - replica->writes.remote_bytes.data);
 
-            write_batch_add(replica, &turn->count, replica->remote_bytes.data + offset,
+            write_batch_add(replica, &turn->count, replica->writes.remote_bytes.data + offset,
                             command.size);
         }
         assert(reader_done(&reader));
@@ -265,7 +267,7 @@ static void write_collect_remote(struct replica *replica, struct write_turn *tur
 static void write_collect_local(struct replica *replica, struct write_turn *turn)
 {
     turn->local_at = turn->count;
-    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->queued);
+    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued);
          proposal != NULL && turn->count < REPLICA_TURN_COMMANDS_MAX &&
          turn->bytes < REPLICA_TURN_COMMAND_BYTES_MAX;
          proposal = TAILQ_NEXT(proposal, entry)) {
@@ -280,17 +282,17 @@ static void write_collect_local(struct replica *replica, struct write_turn *turn
 static void write_collect(struct replica *replica, struct write_turn *turn)
 {
     memset(turn, 0, sizeof(*turn));
-    if (replica->start_pending) {
+    if (replica->writes.start_pending) {
         write_collect_start(replica, turn);
     }
-    if (replica->local_first) {
+    if (replica->writes.local_first) {
         write_collect_local(replica, turn);
         write_collect_remote(replica, turn);
     } else {
         write_collect_remote(replica, turn);
         write_collect_local(replica, turn);
     }
-    replica->local_first = !replica->local_first;
+    replica->writes.local_first = !replica->writes.local_first;
 }
 
 static void write_remote_drop(struct replica *replica, size_t taken)
@@ -298,20 +300,21 @@ static void write_remote_drop(struct replica *replica, size_t taken)
     if (taken == 0) {
         return;
     }
-    assert(taken <= replica->remote_count);
-    const size_t offset =
-        taken < replica->remote_count ? replica->remote[taken].offset : replica->remote_bytes.size;
+    assert(taken <= replica->writes.remote_count);
+    const size_t offset = taken < replica->writes.remote_count
+                              ? replica->writes.remote[taken].offset
+                              : replica->writes.remote_bytes.size;
 
-    replica->remote_bytes.size -= offset;
-    if (replica->remote_bytes.size > 0) {
-        memmove(replica->remote_bytes.data, replica->remote_bytes.data + offset,
-                replica->remote_bytes.size);
+    replica->writes.remote_bytes.size -= offset;
+    if (replica->writes.remote_bytes.size > 0) {
+        memmove(replica->writes.remote_bytes.data, replica->writes.remote_bytes.data + offset,
+                replica->writes.remote_bytes.size);
     }
-    replica->remote_count -= taken;
-    memmove(replica->remote, replica->remote + taken,
-            replica->remote_count * sizeof(*replica->remote));
-    for (size_t i = 0; i < replica->remote_count; i++) {
-        replica->remote[i].offset -= offset;
+    replica->writes.remote_count -= taken;
+    memmove(replica->writes.remote, replica->writes.remote + taken,
+            replica->writes.remote_count * sizeof(*replica->writes.remote));
+    for (size_t i = 0; i < replica->writes.remote_count; i++) {
+        replica->writes.remote[i].offset -= offset;
     }
 }
 
@@ -323,15 +326,16 @@ static void write_accepted(struct replica *replica, const struct write_turn *tur
 {
     raft_index index = first + turn->remote_at;
 
-    replica->start_pending = false;
+    replica->writes.start_pending = false;
     for (size_t i = 0; i < turn->remote_taken; i++) {
-        write_answer_remote(replica, &replica->remote[i], MESSAGE_OK, REPLICA_OK, term, index);
-        index += replica->remote[i].count;
-        replica_pace_forwarded(replica, replica->remote[i].from, index - 1);
+        write_answer_remote(replica, &replica->writes.remote[i], MESSAGE_OK, REPLICA_OK, term,
+                            index);
+        index += replica->writes.remote[i].count;
+        replica_pace_forwarded(replica, replica->writes.remote[i].from, index - 1);
     }
     index = first + turn->local_at;
     for (size_t i = 0; i < turn->local_taken; i++) {
-        struct replica_proposal *proposal = TAILQ_FIRST(&replica->queued);
+        struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued);
 
         write_unqueue(replica, proposal);
         write_logged(replica, proposal, term, index++);
@@ -348,10 +352,10 @@ static void write_turn_leader(struct replica *replica)
     const uint64_t term = raft_term_now(replica->raft);
     int rc;
 
-    size_t waiting = replica->queued_count + replica->start_pending;
+    size_t waiting = replica->writes.queued_count + replica->writes.start_pending;
 
-    for (size_t i = 0; i < replica->remote_count; i++) {
-        waiting += replica->remote[i].count;
+    for (size_t i = 0; i < replica->writes.remote_count; i++) {
+        waiting += replica->writes.remote[i].count;
     }
     if (replica_pace_gathers(replica, waiting) ||
         wal_pending_bytes(replica->wal) > REPLICA_PENDING_BYTES_MAX) {
@@ -359,7 +363,7 @@ static void write_turn_leader(struct replica *replica)
     }
     write_collect(replica, &turn);
     assert(turn.count > 0);
-    event.entries = replica->batch;
+    event.entries = replica->writes.batch;
     event.entry_count = turn.count;
     replica_step(replica, &event, &rc); /* Borrows the commands for the call. */
     if (rc != RAFT_OK) {
@@ -370,7 +374,7 @@ static void write_turn_leader(struct replica *replica)
                   (double)turn.count);
     write_accepted(replica, &turn, term, first);
     write_remote_drop(replica, turn.remote_taken);
-    if (replica->remote_count > 0 || !TAILQ_EMPTY(&replica->queued)) {
+    if (replica->writes.remote_count > 0 || !TAILQ_EMPTY(&replica->writes.queued)) {
         replica_wake(replica); /* The rest goes into the next turn. */
     }
 }
@@ -384,10 +388,11 @@ static bool write_forward(struct replica *replica, uint32_t count)
     struct buffer *out = &replica->scratch;
     struct replica_proposal *proposal;
 
-    replica->last_request++;
+    const uint64_t request = replica_next_request(replica);
+
     buffer_clear(out);
-    message_put_propose(out, replica->last_request, count);
-    proposal = TAILQ_FIRST(&replica->queued);
+    message_put_propose(out, request, count);
+    proposal = TAILQ_FIRST(&replica->writes.queued);
     for (uint32_t i = 0; i < count; i++, proposal = TAILQ_NEXT(proposal, entry)) {
         buffer_put_string(out, slice_from(proposal->command, proposal->command_size));
     }
@@ -396,14 +401,14 @@ static bool write_forward(struct replica *replica, uint32_t count)
         return false;
     }
     for (uint32_t i = 0; i < count; i++) {
-        proposal = TAILQ_FIRST(&replica->queued);
+        proposal = TAILQ_FIRST(&replica->writes.queued);
         write_unqueue(replica, proposal);
         proposal->state = PROPOSAL_SENT;
         proposal->sent_to = replica->leader;
-        proposal->request = replica->last_request;
+        proposal->request = request;
         proposal->position = i;
         proposal->batched = count > 1;
-        TAILQ_INSERT_TAIL(&replica->sent, proposal, entry);
+        TAILQ_INSERT_TAIL(&replica->writes.sent, proposal, entry);
     }
     return true;
 }
@@ -416,10 +421,10 @@ static void write_turn_follower(struct replica *replica)
     size_t bytes = 0;
     bool room = true;
 
-    while (room && !TAILQ_EMPTY(&replica->queued)) {
+    while (room && !TAILQ_EMPTY(&replica->writes.queued)) {
         uint32_t count = 0;
 
-        for (const struct replica_proposal *proposal = TAILQ_FIRST(&replica->queued);
+        for (const struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued);
              proposal != NULL && room && !(proposal->alone && count > 0);
              proposal = TAILQ_NEXT(proposal, entry)) {
             bytes += proposal->command_size;
@@ -459,16 +464,16 @@ void replica_on_proposed(struct replica *replica, struct slice payload)
         log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed answer");
         return;
     }
-    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->sent); proposal != NULL;
+    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.sent); proposal != NULL;
          proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
         if (proposal->request != answer.request) {
             continue;
         }
-        TAILQ_REMOVE(&replica->sent, proposal, entry);
+        TAILQ_REMOVE(&replica->writes.sent, proposal, entry);
         switch (answer.status) {
         case MESSAGE_OK:
-            if (answer.index + proposal->position <= replica->applied_index) {
+            if (answer.index + proposal->position <= replica->apply.index) {
                 /* Applied before we knew that it was ours; the answer is gone. */
                 write_fail(proposal, REPLICA_ELOST);
             } else {
@@ -493,13 +498,13 @@ static void write_refuse_queued(struct replica *replica)
 {
     struct replica_proposal *next;
 
-    while (replica->queued_bytes > REPLICA_QUEUE_BYTES_MAX) {
-        struct replica_proposal *proposal = TAILQ_LAST(&replica->queued, replica_proposals);
+    while (replica->writes.queued_bytes > REPLICA_QUEUE_BYTES_MAX) {
+        struct replica_proposal *proposal = TAILQ_LAST(&replica->writes.queued, replica_proposals);
 
         write_unqueue(replica, proposal);
         write_fail(proposal, REPLICA_EBUSY);
     }
-    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->queued); proposal != NULL;
+    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued); proposal != NULL;
          proposal = next) {
         enum replica_error refusal = REPLICA_EMALFORMED;
 
@@ -516,12 +521,12 @@ static void write_refuse_queued(struct replica *replica)
 
 void replica_write_turn(struct replica *replica)
 {
-    if (!TAILQ_EMPTY(&replica->queued)) {
+    if (!TAILQ_EMPTY(&replica->writes.queued)) {
         write_refuse_queued(replica);
     }
     if (replica->role == RAFT_LEADER) {
         write_turn_leader(replica);
-    } else if (!TAILQ_EMPTY(&replica->queued) && replica->leader != 0 &&
+    } else if (!TAILQ_EMPTY(&replica->writes.queued) && replica->leader != 0 &&
                peers_is_up(replica->peers, replica->leader)) {
         write_turn_follower(replica);
     }
@@ -531,13 +536,14 @@ void replica_write_turn(struct replica *replica)
 
 struct replica_proposal *replica_write_at(struct replica *replica, raft_index index)
 {
-    if (replica->logged_count == 0) {
+    if (replica->writes.logged_count == 0) {
         return NULL;
     }
     /* Two can wait for one index when terms changed: the entry's own is the one that counts. */
     const raft_term term = raft_term_at(replica->raft, index);
 
-    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->logged[write_bucket(index)]);
+    for (struct replica_proposal *proposal =
+             TAILQ_FIRST(&replica->writes.logged[write_bucket(index)]);
          proposal != NULL; proposal = TAILQ_NEXT(proposal, entry)) {
         if (proposal->index == index && proposal->term == term) {
             return proposal;
@@ -552,18 +558,19 @@ void replica_write_applied(struct replica *replica, raft_index index, uint64_t t
 {
     struct replica_proposal *next;
 
-    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->logged[write_bucket(index)]);
+    for (struct replica_proposal *proposal =
+             TAILQ_FIRST(&replica->writes.logged[write_bucket(index)]);
          proposal != NULL; proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
         if (proposal->index != index) {
             continue;
         }
-        TAILQ_REMOVE(&replica->logged[write_bucket(index)], proposal, entry);
-        replica->logged_count--;
+        TAILQ_REMOVE(&replica->writes.logged[write_bucket(index)], proposal, entry);
+        replica->writes.logged_count--;
         if (proposal->term != term) {
             proposal->term = 0; /* Another leader's entry stands there. */
         }
-        TAILQ_INSERT_TAIL(&replica->completed, proposal, entry);
+        TAILQ_INSERT_TAIL(&replica->writes.completed, proposal, entry);
     }
 }
 
@@ -573,13 +580,13 @@ void replica_write_skipped(struct replica *replica, raft_index last)
 {
     struct replica_proposal *next;
 
-    for (size_t i = 0; i < REPLICA_BUCKETS && replica->logged_count > 0; i++) {
-        for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->logged[i]); proposal != NULL;
-             proposal = next) {
+    for (size_t i = 0; i < REPLICA_BUCKETS && replica->writes.logged_count > 0; i++) {
+        for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.logged[i]);
+             proposal != NULL; proposal = next) {
             next = TAILQ_NEXT(proposal, entry);
             if (proposal->index <= last) {
-                TAILQ_REMOVE(&replica->logged[i], proposal, entry);
-                replica->logged_count--;
+                TAILQ_REMOVE(&replica->writes.logged[i], proposal, entry);
+                replica->writes.logged_count--;
                 write_fail(proposal, REPLICA_ELOST);
             }
         }
@@ -588,11 +595,11 @@ void replica_write_skipped(struct replica *replica, raft_index last)
 
 void replica_write_complete(struct replica *replica)
 {
-    while (!TAILQ_EMPTY(&replica->completed)) {
+    while (!TAILQ_EMPTY(&replica->writes.completed)) {
         struct replica_proposal *proposal;
 
-        proposal = TAILQ_FIRST(&replica->completed);
-        TAILQ_REMOVE(&replica->completed, proposal, entry);
+        proposal = TAILQ_FIRST(&replica->writes.completed);
+        TAILQ_REMOVE(&replica->writes.completed, proposal, entry);
         if (proposal->term == 0) {
             write_fail(proposal, REPLICA_ELOST);
             continue;
@@ -611,16 +618,17 @@ void replica_write_leader_changed(struct replica *replica)
     /* Forwarded commands that did not reach the log have not happened: their askers may try again.
      */
     if (replica->role != RAFT_LEADER) {
-        for (size_t i = 0; i < replica->remote_count; i++) {
-            write_answer_remote(replica, &replica->remote[i], MESSAGE_NOT_LEADER, REPLICA_OK, 0, 0);
+        for (size_t i = 0; i < replica->writes.remote_count; i++) {
+            write_answer_remote(replica, &replica->writes.remote[i], MESSAGE_NOT_LEADER, REPLICA_OK,
+                                0, 0);
         }
-        replica->remote_count = 0;
-        buffer_clear(&replica->remote_bytes);
-        replica->start_pending = false;
+        replica->writes.remote_count = 0;
+        buffer_clear(&replica->writes.remote_bytes);
+        replica->writes.start_pending = false;
     }
     /* Ours that were under way to the old leader may or may not be in its log: it will say, if it
      * lives. */
-    replica->leader_changed_ms = replica_now_ms(replica);
+    replica->writes.leader_changed_ms = replica_now_ms(replica);
 }
 
 /* The link to or from `id` is gone, and with it what was under way to it, or its answers. */
@@ -628,11 +636,11 @@ void replica_write_peer_lost(struct replica *replica, raft_id id)
 {
     struct replica_proposal *next;
 
-    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->sent); proposal != NULL;
+    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.sent); proposal != NULL;
          proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
         if (proposal->sent_to == id) {
-            TAILQ_REMOVE(&replica->sent, proposal, entry);
+            TAILQ_REMOVE(&replica->writes.sent, proposal, entry);
             write_fail(proposal, REPLICA_ELOST);
         }
     }
@@ -643,38 +651,39 @@ void replica_write_sweep(struct replica *replica, uint64_t now_ms)
     const uint64_t hold_ms = replica->options.rpc_hold_timeout_ms;
     struct replica_proposal *next;
 
-    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->queued); proposal != NULL;
+    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.queued); proposal != NULL;
          proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
         if (duration_since_ms(proposal->start_ms, now_ms) >= hold_ms) {
             write_unqueue(replica, proposal);
-            replica->journal.refused++;
+            replica_journal_refused(replica);
             write_fail(proposal, replica->role == RAFT_LEADER ? REPLICA_EBUSY : REPLICA_ENOLEADER);
         }
     }
-    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->sent); proposal != NULL;
+    for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.sent); proposal != NULL;
          proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
         if (duration_since_ms(proposal->start_ms, now_ms) >= REPLICA_COMMIT_MS) {
-            TAILQ_REMOVE(&replica->sent, proposal, entry);
+            TAILQ_REMOVE(&replica->writes.sent, proposal, entry);
             write_fail(proposal, REPLICA_EUNANSWERED);
         } else if (proposal->sent_to != replica->leader &&
-                   duration_since_ms(replica->leader_changed_ms, now_ms) >= REPLICA_RESEND_MS) {
-            TAILQ_REMOVE(&replica->sent, proposal, entry);
+                   duration_since_ms(replica->writes.leader_changed_ms, now_ms) >=
+                       REPLICA_RESEND_MS) {
+            TAILQ_REMOVE(&replica->writes.sent, proposal, entry);
             write_fail(proposal, REPLICA_ELOST);
         }
     }
-    for (size_t i = 0; i < REPLICA_BUCKETS && replica->logged_count > 0; i++) {
-        for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->logged[i]); proposal != NULL;
-             proposal = next) {
+    for (size_t i = 0; i < REPLICA_BUCKETS && replica->writes.logged_count > 0; i++) {
+        for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.logged[i]);
+             proposal != NULL; proposal = next) {
             const uint64_t waited_ms = duration_since_ms(proposal->start_ms, now_ms);
 
             next = TAILQ_NEXT(proposal, entry);
             if (waited_ms < hold_ms || (replica->leader != 0 && waited_ms < REPLICA_COMMIT_MS)) {
                 continue;
             }
-            TAILQ_REMOVE(&replica->logged[i], proposal, entry);
-            replica->logged_count--;
+            TAILQ_REMOVE(&replica->writes.logged[i], proposal, entry);
+            replica->writes.logged_count--;
             write_fail(proposal, replica->leader == 0 ? REPLICA_ENOLEADER : REPLICA_EUNCOMMITTED);
         }
     }
@@ -682,30 +691,56 @@ void replica_write_sweep(struct replica *replica, uint64_t now_ms)
 
 void replica_write_stop(struct replica *replica)
 {
-    while (!TAILQ_EMPTY(&replica->queued)) {
+    while (!TAILQ_EMPTY(&replica->writes.queued)) {
         struct replica_proposal *proposal;
 
-        proposal = TAILQ_FIRST(&replica->queued);
-        TAILQ_REMOVE(&replica->queued, proposal, entry);
-        replica->queued_bytes -= write_bytes(proposal);
-        replica->queued_count--;
+        proposal = TAILQ_FIRST(&replica->writes.queued);
+        TAILQ_REMOVE(&replica->writes.queued, proposal, entry);
+        replica->writes.queued_bytes -= write_bytes(proposal);
+        replica->writes.queued_count--;
         write_fail(proposal, REPLICA_ESTOPPED);
     }
-    while (!TAILQ_EMPTY(&replica->sent)) {
+    while (!TAILQ_EMPTY(&replica->writes.sent)) {
         struct replica_proposal *proposal;
 
-        proposal = TAILQ_FIRST(&replica->sent);
-        TAILQ_REMOVE(&replica->sent, proposal, entry);
+        proposal = TAILQ_FIRST(&replica->writes.sent);
+        TAILQ_REMOVE(&replica->writes.sent, proposal, entry);
         write_fail(proposal, REPLICA_ESTOPPED);
     }
     for (size_t i = 0; i < REPLICA_BUCKETS; i++) {
-        while (!TAILQ_EMPTY(&replica->logged[i])) {
+        while (!TAILQ_EMPTY(&replica->writes.logged[i])) {
             struct replica_proposal *proposal;
 
-            proposal = TAILQ_FIRST(&replica->logged[i]);
-            TAILQ_REMOVE(&replica->logged[i], proposal, entry);
-            replica->logged_count--;
+            proposal = TAILQ_FIRST(&replica->writes.logged[i]);
+            TAILQ_REMOVE(&replica->writes.logged[i], proposal, entry);
+            replica->writes.logged_count--;
             write_fail(proposal, REPLICA_ESTOPPED);
         }
     }
+}
+
+bool replica_write_init(struct replica *replica)
+{
+    struct replica_writes *writes = &replica->writes;
+
+    TAILQ_INIT(&writes->queued);
+    TAILQ_INIT(&writes->sent);
+    for (size_t i = 0; i < REPLICA_BUCKETS; i++) {
+        TAILQ_INIT(&writes->logged[i]);
+    }
+    TAILQ_INIT(&writes->completed);
+    writes->batch = calloc(REPLICA_BATCH_MAX, sizeof(*writes->batch));
+    return writes->batch != NULL;
+}
+
+void replica_write_deinit(struct replica *replica)
+{
+    buffer_deinit(&replica->writes.remote_bytes);
+    free(replica->writes.remote);
+    free(replica->writes.batch);
+}
+
+void replica_write_elected(struct replica *replica)
+{
+    replica->writes.start_pending = true;
 }

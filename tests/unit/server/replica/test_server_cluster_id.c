@@ -151,7 +151,7 @@ static void a_cluster_gets_its_id_when_all_its_servers_are_there(void **state)
 
     (void)state;
     for (int i = 0; i < 3; i++) {
-        cluster->servers[i].replica->cluster_term = UINT64_MAX;
+        cluster->servers[i].replica->cluster.term = UINT64_MAX;
     }
     away = (cluster_leader(cluster) + 1) % 3;
     cluster_stop(cluster, away);
@@ -160,7 +160,7 @@ static void a_cluster_gets_its_id_when_all_its_servers_are_there(void **state)
     (void)cluster_leader(cluster);
     for (int i = 0; i < 3; i++) {
         if (i != away) {
-            cluster->servers[i].replica->cluster_term = 0;
+            cluster->servers[i].replica->cluster.term = 0;
             assert_true(uuid_is_zero(cluster_id_of(cluster, i)));
         }
     }
@@ -251,10 +251,10 @@ static void servers_that_learn_their_id_part(void **state)
     cluster_wait(cluster, all_have_one_id);
     cluster->plan.expect = 1;
     cluster->target = cluster_grow(cluster);
-    cluster->servers[cluster->target].replica->cluster_term = UINT64_MAX;
+    cluster->servers[cluster->target].replica->cluster.term = UINT64_MAX;
     cluster_wait(cluster, target_has_all_links);
     assert_false(target_has_an_id(cluster));
-    cluster->servers[cluster->target].replica->cluster_term = 0;
+    cluster->servers[cluster->target].replica->cluster.term = 0;
     cluster_wait(cluster, target_has_an_id);
     cluster_wait(cluster, target_has_no_link);
     cluster_run(cluster, 1000); /* It stays so. */

@@ -84,13 +84,14 @@ static void a_choice_is_given_up_long_before_the_next_one(void **state)
 
     (void)state;
     replica_choose(replica, 7);
-    assert_int_equal(replica->choice, 7);
+    assert_int_equal(replica->peer_statuses.choice, 7);
     for (int i = 0; i < 2; i++) {
         replica_choose(replica, 8);
-        assert_int_equal(replica->choice, 0);
+        assert_int_equal(replica->peer_statuses.choice, 0);
     }
-    assert_true(replica->choose_from_ms >= replica_now_ms(replica) + REPLICA_CHOICE_MS);
-    replica->choose_from_ms -= REPLICA_CHOICE_MS;
+    assert_true(replica->peer_statuses.choose_from_ms >=
+                replica_now_ms(replica) + REPLICA_CHOICE_MS);
+    replica->peer_statuses.choose_from_ms -= REPLICA_CHOICE_MS;
     replica_choose(replica, 8);
     cluster_wait(cluster, other_has_heard_choice_8);
 
@@ -291,7 +292,7 @@ static bool two_clusters_have_met(struct cluster *cluster)
 /* Its cluster began with a version that knew of none; the others would not speak with it else. */
 static void target_gets_no_id(struct cluster *cluster)
 {
-    cluster->servers[cluster->target].replica->cluster_term = UINT64_MAX;
+    cluster->servers[cluster->target].replica->cluster.term = UINT64_MAX;
 }
 
 static void check_newcomers(struct cluster *cluster)

@@ -45,7 +45,7 @@ static void a_wiped_server_does_not_make_a_cluster_of_its_own(void **state)
 
 static bool target_is_not_fresh(struct cluster *cluster)
 {
-    return !cluster->servers[cluster->target].replica->fresh;
+    return !cluster->servers[cluster->target].replica->fresh.active;
 }
 
 /* Two of three acknowledged; one of them loses its log. It must not help the third, which lacks
@@ -156,14 +156,14 @@ static void whom_a_server_chose_to_begin_with_has_its_vote_after_a_restart(void 
     struct cluster *cluster = cluster_new_as((struct cluster_plan){.servers = 1, .expect = 3});
 
     (void)state;
-    assert_true(cluster->servers[0].replica->fresh);
+    assert_true(cluster->servers[0].replica->fresh.active);
     replica_fresh_chose(cluster->servers[0].replica, 7);
     replica_fresh_chose(cluster->servers[0].replica, 8);
     /* Its log is empty still after the second start, so it takes the same again. */
     for (int start = 1; start <= 2; start++) {
         cluster_stop(cluster, 0);
         cluster_start(cluster, 0);
-        assert_true(cluster->servers[0].replica->fresh);
+        assert_true(cluster->servers[0].replica->fresh.active);
         for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
             const struct raft_message message = {
                 .type = cases[i].type, .from = cases[i].from, .last_index = cases[i].last_index};
@@ -220,7 +220,7 @@ static void who_voted_to_begin_with_goes_on_voting_once_it_has_an_entry(void **s
     for (int i = 0; i < 3; i++) {
         write_catching_up(cluster, i, "This server has not caught up.\n0000000000000007\nvoted\n");
         cluster_start(cluster, i);
-        assert_false(cluster->servers[i].replica->fresh);
+        assert_false(cluster->servers[i].replica->fresh.active);
     }
     assert_true(all_have_caught_up(cluster));
     (void)cluster_leader(cluster);

@@ -275,10 +275,10 @@ static void a_full_store_ends_no_session(void **state)
 
     (void)state;
     id = create_session(cluster);
-    replica->apply_stalled = true;
-    replica->apply_retry_ms = UINT64_MAX;
+    replica->apply.stalled = true;
+    replica->apply.retry_ms = UINT64_MAX;
     cluster_run(cluster, 2500);
-    replica->apply_retry_ms = 0;
+    replica->apply.retry_ms = 0;
     replica_wake(replica);
     turn(cluster);
     assert_true(renew(cluster, &id));
@@ -296,14 +296,14 @@ static void a_session_that_is_about_to_end_is_not_renewed(void **state)
 
     (void)state;
     id = create_session(cluster);
-    session_timers_remove(replica->timers, &id); /* As it is taken out when it is due. */
+    session_timers_remove(replica->sessions.timers, &id); /* As it is taken out when it is due. */
     cluster->open++;
     replica_session_renew(replica, &id, NULL, on_renewed, &renewal);
     cluster_run(cluster, 500);
     assert_int_equal(cluster->open, 1);
 
     /* It did not come to that. */
-    assert_int_equal(session_timers_retry(replica->timers, &id, UINT64_MAX), 0);
+    assert_int_equal(session_timers_retry(replica->sessions.timers, &id, UINT64_MAX), 0);
     cluster_wait(cluster, all_is_answered);
     assert_true(renewal.found);
     cluster_free(cluster);
@@ -315,7 +315,8 @@ static bool server_0_has_applied_all(struct cluster *cluster)
 {
     const struct replica *replica = cluster->servers[0].replica;
 
-    return replica->remote_count == 0 && replica->applied_index == raft_last_index(replica->raft);
+    return replica->writes.remote_count == 0 &&
+           replica->apply.index == raft_last_index(replica->raft);
 }
 
 /* Symptom: of a forwarded batch that did not fit what was left of a turn, the rest was dropped, but
@@ -331,7 +332,7 @@ static void a_forwarded_batch_goes_into_the_log_as_a_whole(void **state)
     struct store_txn txn;
 
     (void)state;
-    replica->start_pending = true; /* As in the first turn of a term. */
+    replica->writes.start_pending = true; /* As in the first turn of a term. */
     for (size_t batch = 0; batch < sizeof(counts) / sizeof(counts[0]); batch++) {
         struct buffer payload = {0};
         struct buffer command = {0};

@@ -51,7 +51,7 @@ static uint64_t records(struct cluster *cluster, enum store_table table, bool ot
 
 static bool is_committed(struct cluster *cluster)
 {
-    return !cluster->servers[0].replica->applying.open;
+    return !cluster->servers[0].replica->apply.batch.open;
 }
 
 /* Writes new keys until one is acknowledged and not committed: the server's own reads may come
@@ -144,7 +144,7 @@ static void an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it
     struct reading first, second;
 
     (void)state;
-    cluster->servers[0].replica->applying.txn.failure = STORE_EFULL;
+    cluster->servers[0].replica->apply.batch.txn.failure = STORE_EFULL;
     start_reading(cluster, &first, REPLICA_DEFAULT);
     cluster_wait(cluster, all_is_answered);
     assert_true(first.error == REPLICA_EFULLHERE || first.keys == keys);
@@ -199,24 +199,25 @@ static void a_batch_of_writes_is_one_message(void **state)
     (void)state;
     cluster_put(cluster, leader, "key", "first");
     cluster_wait(cluster, follower_has_all);
-    const uint64_t before = atomic_load(&follower->durable_sequence); /* One for each message. */
+    const uint64_t before =
+        atomic_load(&follower->log.durable_sequence); /* One for each message. */
 
     for (size_t i = 0; i < MANY; i++) {
         cluster_put(cluster, leader, "key", "x");
     }
     cluster_wait(cluster, follower_has_all);
-    assert_in_range(atomic_load(&follower->durable_sequence) - before, 1, 5);
+    assert_in_range(atomic_load(&follower->log.durable_sequence) - before, 1, 5);
     cluster_free(cluster);
 }
 
 static bool has_snapshot(struct cluster *cluster)
 {
-    return cluster->servers[0].replica->newest.index > 0;
+    return cluster->servers[0].replica->snapshots.newest.index > 0;
 }
 
 static bool considered_snapshot(struct cluster *cluster)
 {
-    return cluster->servers[0].replica->snapshot_next_ms > 0;
+    return cluster->servers[0].replica->snapshots.next_ms > 0;
 }
 
 static void a_large_state_is_not_snapshotted_for_a_small_log(void **state)
@@ -225,16 +226,16 @@ static void a_large_state_is_not_snapshotted_for_a_small_log(void **state)
     struct replica *replica = cluster->servers[0].replica;
 
     (void)state;
-    replica->newest.bytes = UINT64_C(1) << 40;
+    replica->snapshots.newest.bytes = UINT64_C(1) << 40;
     for (size_t i = 0; i <= replica->options.limits.snapshot_threshold; i++) {
         cluster_put(cluster, 0, "key", "x");
     }
     cluster_written(cluster);
-    replica->snapshot_next_ms = 0;
+    replica->snapshots.next_ms = 0;
     cluster_wait(cluster, considered_snapshot);
-    assert_null(replica->snapshot_work);
+    assert_null(replica->snapshots.work);
     assert_false(has_snapshot(cluster));
-    replica->newest.bytes = wal_disk_bytes(replica->wal);
+    replica->snapshots.newest.bytes = wal_disk_bytes(replica->wal);
     cluster_wait(cluster, has_snapshot);
     cluster_free(cluster);
 }
@@ -266,7 +267,7 @@ static void ask_again_later_in_the_turn(void *context, enum replica_error error,
     while (replica_clock_ms(replica) == turn_ms) {
         (void)sched_yield();
     }
-    replica->last_sweep_ms = 0; /* This turn looks for what has timed out. */
+    replica->loop.last_sweep_ms = 0; /* This turn looks for what has timed out. */
     cluster_put(cluster, 0, "late", "x");
     replica_session_renew(replica, &(struct uuid){{1}}, NULL, on_renewed, cluster);
     replica_operate(replica, REPLICA_HEALTH, SLICE_EMPTY, on_health, cluster);

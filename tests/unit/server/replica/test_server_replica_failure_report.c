@@ -89,8 +89,8 @@ static void the_word_of_a_silent_server_does_not_count(void **state)
     report_failures(cluster, 0, 0, 1);
     report_failures(cluster, 1, 0, 1);
     cluster_wait(cluster, all_hear_two_against_the_first);
-    for (size_t i = 0; i < replica->peer_status_count; i++) {
-        replica->peer_statuses[i].heard_ms -= REPLICA_PEER_STATUS_MS + 1;
+    for (size_t i = 0; i < replica->peer_statuses.count; i++) {
+        replica->peer_statuses.list[i].heard_ms -= REPLICA_PEER_STATUS_MS + 1;
     }
     assert_int_equal(reporters(cluster, 2, 0), 0);
     report_failures(cluster, 2, 0, 1);

@@ -56,7 +56,7 @@ static void run(struct cluster *cluster, struct work *work, struct buffer *comma
     buffer_deinit(command);
     while (!work->done) {
         (void)uv_run(&cluster->loop, UV_RUN_ONCE);
-        work->held = work->held || server->replica->apply_held;
+        work->held = work->held || server->replica->apply.held;
     }
     watch_remove(server->watches, &work->watch);
 }
@@ -187,7 +187,7 @@ static void a_session_with_many_locks_ends_beside_the_loop(void **state)
     create_session(cluster);
     fill(cluster, COMMAND_KV_LOCK);
     assert_int_equal(count(cluster, STORE_SESSION_KEY), KEYS);
-    assert_true(session_timers_has(replica->timers, &session_id));
+    assert_true(session_timers_has(replica->sessions.timers, &session_id));
     command_encode_session_destroy(&command, &session_id, SLICE_LITERAL("test"));
     run(cluster, &work, &command, "tree/77");
     assert_true(work.held);
@@ -196,7 +196,7 @@ static void a_session_with_many_locks_ends_beside_the_loop(void **state)
     assert_int_equal(count(cluster, STORE_SESSION), 0);
     assert_int_equal(count(cluster, STORE_SESSION_KEY), 0);
     assert_int_equal(count(cluster, STORE_KV), KEYS);
-    assert_false(session_timers_has(replica->timers, &session_id));
+    assert_false(session_timers_has(replica->sessions.timers, &session_id));
     cluster_free(cluster);
 }
 

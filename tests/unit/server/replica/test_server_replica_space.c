@@ -17,7 +17,7 @@
 /* As the log says it when no segment can be made any more. */
 static void fill(struct cluster *cluster, int which, bool full)
 {
-    atomic_store(&cluster->servers[which].replica->log_full, full);
+    atomic_store(&cluster->servers[which].replica->log.full, full);
 }
 
 /* The leader has heard that cluster->subject is short of space, or is not any more. */
@@ -272,9 +272,9 @@ static void who_has_lost_its_log_is_not_handed_leadership(void **state)
     followers_of(cluster, leader, &first, &second);
     struct replica *fresh = cluster->servers[first].replica;
 
-    fresh->fresh = true; /* And has not caught up with this leader yet. */
-    fresh->fresh_term = fresh->term;
-    fresh->fresh_index = UINT64_MAX;
+    fresh->fresh.active = true; /* And has not caught up with this leader yet. */
+    fresh->fresh.term = fresh->term;
+    fresh->fresh.index = UINT64_MAX;
     cluster->target = first;
     cluster_wait(cluster, leader_sees_that_target_is_fresh);
     cluster->target = second;
@@ -316,7 +316,7 @@ static void a_snapshot_that_cannot_be_received_is_told_of_once(void **state)
     for (int i = 0; i < 3; i++) {
         replica_snapshot_want(replica, 7, 1);
         replica_on_snapshot_chunk(replica, 7, buffer_slice(&payload));
-        assert_int_equal(replica->fetch.from, 0);
+        assert_int_equal(replica->snapshots.fetch.from, 0);
     }
     log_tap_set(NULL, NULL, LOG_ERROR);
     assert_int_equal(atomic_load(&count), 1);

@@ -229,7 +229,8 @@ def check_links():
         if not source.endswith(".md"):
             continue
         text = prose_of(source)
-        for link in re.findall(r"\]\(([^)\s]+)\)", re.sub(r"`[^`\n]*`", "", text)):
+        inline_links = re.findall(r"\]\(([^)\s]+)\)", re.sub(r"`[^`\n]*`", "", text))
+        for link in inline_links + re.findall(r"^\[[^]]+\]: +(\S+)", text, re.M):
             if not re.match(r"[a-z]+:", link):
                 name, _, anchor = link.partition("#")
                 path = os.path.normpath(os.path.join(os.path.dirname(source), name)) if name else source

@@ -66,15 +66,15 @@ const char *store_strerror(int code)
     case STORE_ENOMEM:
         return "out of memory";
     case STORE_EIO:
-        return "input/output error in the state store";
+        return "I/O error in the state store";
     case STORE_EFULL:
         return "the state store is full";
     case STORE_ENOTFOUND:
         return "not found";
     case STORE_ECORRUPT:
-        return "a record in the state store does not decode";
+        return "a record in the state store is corrupt";
     }
-    return "unknown error of the state store";
+    return "unknown state store error";
 }
 
 static int store_error_from(int rc)
@@ -158,18 +158,21 @@ static int store_mark_write(int dir_fd, const char *text, struct errmsg *err)
         openat(dir_fd, STORE_MARK_NEW_NAME, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
 
     if (fd < 0) {
-        return errmsg_set_errno(err, store_error_from(errno), "create %s", STORE_MARK_NEW_NAME);
+        return errmsg_set_errno(err, store_error_from(errno),
+                                "failed to create the state store's file %s", STORE_MARK_NEW_NAME);
     }
     errno = ENOSPC; /* What a short write means. */
     if (write(fd, text, size) != (ssize_t)size || fsync(fd) != 0) {
         const int rc =
-            errmsg_set_errno(err, store_error_from(errno), "write %s", STORE_MARK_NEW_NAME);
+            errmsg_set_errno(err, store_error_from(errno),
+                             "failed to write the state store's file %s", STORE_MARK_NEW_NAME);
         close(fd);
         return rc;
     }
     close(fd);
     if (renameat(dir_fd, STORE_MARK_NEW_NAME, dir_fd, STORE_MARK_NAME) != 0 || fsync(dir_fd) != 0) {
-        return errmsg_set_errno(err, store_error_from(errno), "rename %s", STORE_MARK_NEW_NAME);
+        return errmsg_set_errno(err, store_error_from(errno),
+                                "failed to rename the state store's file %s", STORE_MARK_NEW_NAME);
     }
     return STORE_OK;
 }
@@ -181,10 +184,11 @@ static int store_wipe(int dir_fd, struct errmsg *err)
 
     for (size_t i = 0; i < sizeof(names) / sizeof(names[0]); i++) {
         if (unlinkat(dir_fd, names[i], 0) != 0 && errno != ENOENT) {
-            return errmsg_set_errno(err, STORE_EIO, "remove %s", names[i]);
+            return errmsg_set_errno(err, STORE_EIO, "failed to remove the state store's file %s",
+                                    names[i]);
         }
         if (i == 0 && fsync(dir_fd) != 0) {
-            return errmsg_set_errno(err, STORE_EIO, "sync the folder");
+            return errmsg_set_errno(err, STORE_EIO, "failed to sync the state store's directory");
         }
     }
     return STORE_OK;
@@ -227,7 +231,8 @@ static int store_make_memory_dir(char path[STORE_MEMORY_PATH_BYTES], struct errm
 
     (void)snprintf(path, STORE_MEMORY_PATH_BYTES, "%s/proconsul-XXXXXX", base);
     if (mkdtemp(path) == NULL) {
-        return errmsg_set_errno(err, STORE_EIO, "make a folder below %s", base);
+        return errmsg_set_errno(err, STORE_EIO, "failed to create a temporary directory in %s",
+                                base);
     }
     return STORE_OK;
 }
@@ -242,7 +247,7 @@ static void store_remove_names(const struct store *store)
 static int store_open_dir(struct store *store, const char *dir, struct errmsg *err)
 {
     if (mkdir(dir, 0700) != 0 && errno != EEXIST) {
-        return errmsg_set_errno(err, store_error_from(errno), "create the folder %s", dir);
+        return errmsg_set_errno(err, store_error_from(errno), "failed to create directory %s", dir);
     }
     store->dir = strdup(dir);
     if (store->dir == NULL) {
@@ -250,13 +255,13 @@ static int store_open_dir(struct store *store, const char *dir, struct errmsg *e
     }
     store->dir_fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (store->dir_fd < 0) {
-        return errmsg_set_errno(err, STORE_EIO, "open the folder %s", dir);
+        return errmsg_set_errno(err, STORE_EIO, "failed to open directory %s", dir);
     }
     if (flock(store->dir_fd, LOCK_EX | LOCK_NB) != 0) {
         if (errno == EWOULDBLOCK) {
             return errmsg_set(err, STORE_EIO, "%s is in use by another process", dir);
         }
-        return errmsg_set_errno(err, STORE_EIO, "lock the folder %s", dir);
+        return errmsg_set_errno(err, STORE_EIO, "failed to lock directory %s", dir);
     }
     return STORE_OK;
 }
@@ -455,7 +460,7 @@ static int store_open_trusted(struct store *store, const char *boot_id, bool *wi
             return STORE_OK;
         }
         if (!exists || wipe || store_error_from(rc) != STORE_ECORRUPT) {
-            return errmsg_set(err, store_error_from(rc), "open %s/%s: %s", store->dir,
+            return errmsg_set(err, store_error_from(rc), "failed to open %s/%s: %s", store->dir,
                               STORE_DATA_NAME, mdb_strerror(rc));
         }
         wipe = true;
@@ -507,7 +512,7 @@ int store_open(const struct store_options *options, struct store **out, bool *wi
         goto fail;
     }
     if (fstatat(store->dir_fd, STORE_DATA_NAME, &data, 0) != 0) {
-        rc = errmsg_set_errno(err, STORE_EIO, "stat %s/%s", store->dir, STORE_DATA_NAME);
+        rc = errmsg_set_errno(err, STORE_EIO, "failed to stat %s/%s", store->dir, STORE_DATA_NAME);
         goto fail;
     }
     store_mark_open(options->boot_id, &data, mark); /* Durable before the first commit. */

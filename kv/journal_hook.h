@@ -1,31 +1,34 @@
 #ifndef KV_JOURNAL_HOOK_H
 #define KV_JOURNAL_HOOK_H
 
-/* The rules of keys and sessions tell a transaction's witness what becomes of locks. That is how
- * the journal, which lies above them, misses no way in which a lock can change hands. */
+/* A callback through which the KV and session code reports lock events during a transaction. The
+ * journal lives in a higher layer, and this hook lets it see every way in which a lock can change
+ * hands. */
 
 #include "kv/store.h"
 #include "kv/util/uuid.h"
 
 enum journal_hook_event {
-    /* With these `name` is the key. */
+    /* Lock events. The callback's `name` is the key. */
     JOURNAL_HOOK_ACQUIRED,
     JOURNAL_HOOK_RELEASED,
     JOURNAL_HOOK_DELETED,
-    JOURNAL_HOOK_REFUSED, /* another session holds it */
-    JOURNAL_HOOK_DELAYED, /* its lock-delay runs */
+    JOURNAL_HOOK_REFUSED, /* Another session holds the key. */
+    JOURNAL_HOOK_DELAYED, /* The key's lock-delay has not expired. */
 
     JOURNAL_HOOK_SESSION_CREATED,
-    /* Its locks follow, while it is still stored. `name`: the check that ends it, or empty. */
+    /* The session is about to be destroyed, but is still stored. Events for its locks follow.
+     * `name` is the check that invalidates the session, or empty. */
     JOURNAL_HOOK_SESSION_ENDS,
 };
 
 struct journal_hook {
-    /* Borrows its arguments. It may read the transaction, and must not write to it. */
+    /* Borrows its arguments. The callback may read the transaction, but must not write to it. */
     void (*on_event)(struct store_txn *txn, enum journal_hook_event event,
                      const struct uuid *session, struct slice name);
 };
 
+/* Reports an event to the transaction's journal hook, if it has one. */
 static inline void journal_hook_notify(struct store_txn *txn, enum journal_hook_event event,
                                        const struct uuid *session, struct slice name)
 {

@@ -1,13 +1,16 @@
+/* Reading, writing, locking and deleting KV entries. */
+
 #include "kv/kv.h"
 
 #include <assert.h>
 
 #include "kv/journal_hook.h"
 
-/* A record: flags, LockIndex, CreateIndex, ModifyIndex (u64 each), session, then the value. */
+/* A record consists of flags, LockIndex, CreateIndex and ModifyIndex (u64 each), the session ID,
+ * and then the value. */
 enum { KV_RECORD_HEAD_BYTES = 4 * sizeof(uint64_t) + UUID_BYTES };
 
-/* Deletions of many keys go in steps of so many, since writing ends a scan. */
+/* A prefix is deleted in batches of this many keys, because a write invalidates the scan. */
 enum { KV_BATCH_COUNT = 256 };
 
 #define KV_INDEX_NAME SLICE_LITERAL("kvs")
@@ -148,7 +151,7 @@ int kv_tombstone_index(struct store_txn *txn, struct slice prefix, struct buffer
     if (rc == 0) {
         buffer_clear(from);
         buffer_append_slice(from, key);
-        buffer_append_char(from, '\0'); /* The next string in byte order. */
+        buffer_append_char(from, '\0'); /* This gives the next possible key in byte order. */
     }
     store_scan_end(&scan);
     if (from->failed) {
@@ -164,7 +167,7 @@ int kv_tombstone_index(struct store_txn *txn, struct slice prefix, struct buffer
 
 /* --- writing --- */
 
-/* Adds or removes the record that says that `session` holds `key`. */
+/* Adds or removes the STORE_SESSION_KEY record that says that `session` holds `key`. */
 static int kv_holding_change(struct store_txn *txn, const struct uuid *session, struct slice key,
                              bool held)
 {
@@ -181,7 +184,8 @@ static int kv_holding_change(struct store_txn *txn, const struct uuid *session, 
     return !held && rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
 }
 
-/* `to` NULL: the key is deleted. */
+/* Records that the lock on `key` passes from one session to another, and notifies the journal hook.
+ * A zero UUID means no holder. `to` is NULL if the key is being deleted. */
 static int kv_holder_change(struct store_txn *txn, struct slice key, const struct uuid *from,
                             const struct uuid *to)
 {
@@ -202,8 +206,8 @@ static int kv_holder_change(struct store_txn *txn, struct slice key, const struc
     return rc;
 }
 
-/* What a write finds: the entry, or zeros when there is none. The slices of `previous` are valid
- * until the next write. */
+/* Reads the entry that a write is about to replace, or an all-zero entry if there is none. The
+ * slices in `previous` are valid until the next write. */
 static int kv_find(struct store_txn *txn, struct slice key, struct kv_entry *previous, bool *exists)
 {
     const int rc = kv_get(txn, key, previous);
@@ -223,12 +227,12 @@ static bool kv_entry_same(const struct kv_entry *a, const struct kv_entry *b)
            uuid_equal(&a->session, &b->session) && slice_equal(a->value, b->value);
 }
 
-/* Stores `next` in the place of `previous`, unless they are the same: then nothing changes,
- * ModifyIndex included. `next` gets its indexes here; it may not borrow from the store. */
+/* Replaces `previous` with `next`, and fills in the CreateIndex and ModifyIndex of `next`. If the
+ * two are equal, nothing changes, not even ModifyIndex. `next` must not point into the store. */
 static int kv_replace(struct store_txn *txn, uint64_t index, const struct kv_entry *previous,
                       bool exists, struct kv_entry *next, bool *changed)
 {
-    const struct uuid holder = previous->session; /* Copied: the writes below end the borrowing. */
+    const struct uuid holder = previous->session; /* Copy the ID before the writes below. */
 
     assert(index > 0);
     if (exists && kv_entry_same(previous, next)) {
@@ -252,8 +256,8 @@ static int kv_replace(struct store_txn *txn, uint64_t index, const struct kv_ent
     return rc;
 }
 
-/* A write that leaves the lock alone: Session stays, LockIndex falls to 0 (Consul keeps neither
- * more nor less). */
+/* Writes a value without acquiring or releasing the lock. As in Consul, Session is kept and
+ * LockIndex is reset to 0. */
 static int kv_overwrite(struct store_txn *txn, uint64_t index, const struct kv_entry *previous,
                         bool exists, struct slice key, struct slice value, uint64_t flags,
                         bool *changed)
@@ -285,7 +289,7 @@ int kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice
     if (rc != 0) {
         return rc;
     }
-    /* A missing entry's ModifyIndex reads 0, an existing one's never is. */
+    /* ModifyIndex is 0 exactly if the entry is missing, so this comparison also handles cas=0. */
     if (previous.modify_index != cas) {
         *done = false;
         return STORE_OK;
@@ -372,8 +376,8 @@ int kv_lock_clear(struct store_txn *txn, uint64_t index, struct slice key)
 
 /* --- deleting --- */
 
-/* Removes an entry that is there, and remembers that; kv_removed is next. `key` may not borrow from
- * the store. */
+/* Deletes an existing entry and writes its tombstone. The caller must then call kv_removed. `key`
+ * must not point into the store. */
 static int kv_remove_entry(struct store_txn *txn, uint64_t index, struct slice key,
                            const struct uuid *session)
 {
@@ -397,7 +401,7 @@ static int kv_remove_entry(struct store_txn *txn, uint64_t index, struct slice k
     return rc;
 }
 
-/* Something was removed at `index`. */
+/* Updates the KV and tombstone indexes after a deletion at `index`. */
 static int kv_removed(struct store_txn *txn, uint64_t index)
 {
     const int rc = store_index_set(txn, KV_INDEX_NAME, index);
@@ -443,8 +447,8 @@ int kv_delete_cas(struct store_txn *txn, uint64_t index, struct slice key, uint6
     return rc;
 }
 
-/* Collects up to KV_BATCH_COUNT keys below the prefix, and each one's session: bytes, then the key
- * as a string. */
+/* Collects up to KV_BATCH_COUNT entries under the prefix into `batch`. Each is stored as its
+ * 16-byte session ID followed by its key as an encoded string. */
 static int kv_delete_prefix_collect(struct store_txn *txn, struct slice prefix,
                                     struct buffer *batch, size_t *count)
 {
@@ -510,7 +514,7 @@ static int kv_tombstone_reap(struct store_txn *txn, struct slice key, struct sli
 int kv_tombstones_reap(struct store_txn *txn, uint64_t index)
 {
     if (index == 0) {
-        return STORE_OK; /* No deletion is that old. */
+        return STORE_OK; /* No deletion has index 0. */
     }
     return store_visit(txn, STORE_TOMBSTONE, SLICE_EMPTY, kv_tombstone_reap, &index);
 }

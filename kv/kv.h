@@ -1,10 +1,12 @@
 #ifndef KV_KV_H
 #define KV_KV_H
 
-/* Key-value entries and their rules, as Consul 1.8 has them (conformance NOTES, section KV). Pure:
- * each write takes the Raft index that it happens at and runs inside the caller's write
- * transaction. Locks need a live session: the session module checks that and calls down here
- * (session/session.h). */
+/* Key-value entries, with the semantics of Consul 1.8 (conformance NOTES, section KV). The
+ * functions are deterministic. Each write runs in the caller's write transaction, at the given Raft
+ * index, which must be positive. The key and value of a write are copied, and must not point into
+ * memory read from that transaction. Functions that return int return an enum store_error.
+ *
+ * A lock needs a live session. session/session.h checks that before it calls this module. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -13,9 +15,10 @@
 #include "kv/util/slice.h"
 #include "kv/util/uuid.h"
 
+/* Default for the maximum size of a KV value, as in Consul. */
 enum { KV_VALUE_BYTES_MAX_DEFAULT = 512 * 1024 };
 
-/* One entry. Slices are borrowed from the transaction that read it. */
+/* A KV entry. Its slices borrow from the transaction that read it. */
 struct kv_entry {
     struct slice key;
     struct slice value;
@@ -23,70 +26,89 @@ struct kv_entry {
     uint64_t lock_index;
     uint64_t create_index;
     uint64_t modify_index;
-    struct uuid session; /* zero: not locked */
+    struct uuid session; /* The session that holds the lock, or zero if the key is not locked. */
 };
 
-/* An entry's record in STORE_KV, appended; the key is not part of it. */
+/* Appends the entry's STORE_KV record, which does not include the key, to `out`. Sets out->failed
+ * if memory runs out. */
 void kv_entry_encode(struct buffer *out, const struct kv_entry *entry);
-/* `out` borrows from both. STORE_ECORRUPT: the bytes are no entry. */
+/* Decodes a STORE_KV record. `out` borrows from `key` and `record`. Returns STORE_ECORRUPT if the
+ * record is invalid. */
 int kv_entry_decode(struct slice key, struct slice record, struct kv_entry *out);
 
-/* STORE_ENOTFOUND when missing. */
+/* Reads an entry. `out` borrows from `key` and the transaction. Returns STORE_ENOTFOUND if the key
+ * does not exist. */
 int kv_get(struct store_txn *txn, struct slice key, struct kv_entry *out);
-/* X-Consul-Index of a missing key: highest index of the whole table, deletions included; 0 if none.
- */
+/* Gets the index of the last change to any key, including deletions, or 0 if there has been none.
+ * This is the X-Consul-Index for a missing key. Returns 0 or a store error. */
 int kv_index(struct store_txn *txn, uint64_t *index);
 
-/* Entries below `prefix` in byte order; kv_scan_next gives STORE_ENOTFOUND at the end. */
+/* An iterator over the entries under a prefix, in byte order. */
 struct kv_scan {
     struct store_scan scan;
 };
+/* Begins a scan of the entries under `prefix`, which is borrowed until kv_scan_end. On success, the
+ * caller must call kv_scan_end. Returns 0 or a store error. */
 int kv_scan_begin(struct kv_scan *scan, struct store_txn *txn, struct slice prefix);
-/* The same from the first key >= `from` on, which starts with `prefix`; borrowed for the call. */
+/* Like kv_scan_begin, but starts at the first key >= `from`. `from` must start with `prefix`, and
+ * is borrowed only for the call. */
 int kv_scan_from(struct kv_scan *scan, struct store_txn *txn, struct slice prefix,
                  struct slice from);
+/* Reads the next entry, or returns STORE_ENOTFOUND at the end. The entry's key is valid only until
+ * the scan advances or ends. */
 int kv_scan_next(struct kv_scan *scan, struct kv_entry *out);
+/* Ends a scan and frees its resources. */
 void kv_scan_end(struct kv_scan *scan);
-/* What a listing's X-Consul-Index takes from deletions: raises `*index` to the highest one that is
- * still remembered below `prefix`. With the highest listed ModifyIndex that is the listing's; with
- * neither, or for the empty prefix, kv_index is. Looks at `max` of them at most, from the key in
- * `from` on (the prefix, to begin with), and leaves there where to go on; `*more` false: that was
- * the last. */
+/* Raises `*index` to the highest tombstone index under `prefix`. A listing's X-Consul-Index is the
+ * maximum of this and the ModifyIndex of its entries. If there are neither entries nor tombstones,
+ * or the prefix is empty, the listing uses kv_index instead.
+ *
+ * One call reads at most `max` tombstones, starting at the key in `from`, which is initially the
+ * prefix. It updates `from` for the next call, and sets `*more` to false at the end. Returns 0 or a
+ * store error. */
 int kv_tombstone_index(struct store_txn *txn, struct slice prefix, struct buffer *from, size_t max,
                        uint64_t *index, bool *more);
 
-/* Writes. Keys and values are borrowed for the call, and not from this transaction; `index` > 0.
- * `*changed` is false when the same value, flags, session and LockIndex were there already: then
- * nothing has changed, ModifyIndex included, and no waiter wakes. A plain or cas write keeps
- * Session but resets LockIndex to 0 (which is a change after a lock, even of the same value). */
+/* Creates or overwrites an entry. As in Consul, the write keeps Session but resets LockIndex to 0.
+ * If the value, flags and LockIndex are all unchanged, `*changed` is false, ModifyIndex stays the
+ * same and no waiter is woken. Returns 0 or a store error. */
 int kv_set(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
            uint64_t flags, bool *changed);
-/* `*done` is false when ModifyIndex is not `cas` (0: must be missing); a missing key never matches
- * cas > 0. */
+/* Like kv_set, but writes only if the entry's ModifyIndex equals `cas`. A `cas` of 0 requires that
+ * the key does not exist. `*done` reports whether the condition held. */
 int kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
            uint64_t flags, uint64_t cas, bool *done);
+/* Deletes an entry, even if it is locked, and leaves a tombstone. Deleting a missing key succeeds
+ * and changes nothing. Returns 0 or a store error. */
 int kv_delete(struct store_txn *txn, uint64_t index, struct slice key);
-/* Missing: done. */
+/* Like kv_delete, but deletes only if the entry's ModifyIndex equals `cas`. `*done` is false if it
+ * differs, and true if the key was deleted or did not exist. */
 int kv_delete_cas(struct store_txn *txn, uint64_t index, struct slice key, uint64_t cas,
                   bool *done);
+/* Deletes every entry whose key starts with `prefix`, and leaves a tombstone for each. Returns 0 or
+ * a store error. */
 int kv_delete_prefix(struct store_txn *txn, uint64_t index, struct slice prefix);
 
-/* Grants `key` to `session` if it is free or already theirs; stores value and flags when granted.
- * First grant sets LockIndex to 1, each later grant from free adds 1, a renewed grant by the holder
- * leaves it. The caller has checked that the session exists and that no lock-delay runs. */
+/* Acquires the lock on `key` for `session` and stores the value and flags. If another session holds
+ * the lock, `*granted` is false and nothing changes. LockIndex increases by 1 unless `session`
+ * already held the lock. The caller must have checked that the session exists and that no
+ * lock-delay is in effect. Returns 0 or a store error. */
 int kv_lock(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
             uint64_t flags, const struct uuid *session, bool *granted);
-/* Stores value and flags and clears Session if `session` holds the key; else *released is false. */
+/* Releases the lock on `key` and stores the value and flags. If `session` does not hold the lock,
+ * `*released` is false and nothing changes. Returns 0 or a store error. */
 int kv_unlock(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
               uint64_t flags, const struct uuid *session, bool *released);
 
-/* Takes the lock away from whoever holds it (session invalidation, behavior release): LockIndex,
- * value, flags stay. STORE_ENOTFOUND when missing. */
+/* Releases the lock on `key` whichever session holds it, and keeps LockIndex, the value and the
+ * flags. This is used to invalidate a session whose behavior is "release". Returns STORE_ENOTFOUND
+ * if the key does not exist. */
 int kv_lock_clear(struct store_txn *txn, uint64_t index, struct slice key);
 
-/* Keys held by `session`: a scan of STORE_SESSION_KEY, maintained by the functions above. */
+/* The functions above also maintain STORE_SESSION_KEY. Scan that table to find the keys that a
+ * session holds. */
 
-/* Forgets deletions at or below `index`. */
+/* Removes the tombstones of deletions at or before `index`. Returns 0 or a store error. */
 int kv_tombstones_reap(struct store_txn *txn, uint64_t index);
 
 #endif

@@ -1,3 +1,5 @@
+/* Listing of KV entries in steps of bounded size. */
+
 #include "kv/list.h"
 
 #include <assert.h>
@@ -36,14 +38,14 @@ int kv_list_end(struct kv_list *list, int rc, struct buffer *last, bool *listed)
         assert(list->count > 0);
         buffer_clear(last);
         buffer_append_slice(last, list->key);
-        buffer_append_char(last, '\0'); /* The next possible key in byte order. */
+        buffer_append_char(last, '\0'); /* This gives the next possible key in byte order. */
     } else if (rc == STORE_ENOTFOUND) {
         *listed = true;
         buffer_clear(last);
-        buffer_append_slice(last, list->prefix); /* The place among the tombstones. */
+        buffer_append_slice(last, list->prefix); /* The tombstone scan starts at the prefix. */
         rc = STORE_OK;
     }
-    kv_scan_end(&list->scan); /* Not before: a long key is in the scan's own memory. */
+    kv_scan_end(&list->scan); /* Only now, because list->key may point into the scan's memory. */
     return last->failed ? STORE_ENOMEM : rc;
 }
 
@@ -54,7 +56,7 @@ int kv_list_index(struct store_txn *txn, struct slice prefix, struct buffer *las
     int rc = STORE_OK;
 
     if (prefix.size == 0) {
-        *index = 0; /* Without a prefix it is the index of the whole table. */
+        *index = 0; /* A listing without a prefix uses the index of the whole table. */
     } else {
         rc = kv_tombstone_index(txn, prefix, last, KV_LIST_TOMBSTONES_MAX, index, &more);
     }

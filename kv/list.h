@@ -1,9 +1,9 @@
 #ifndef KV_LIST_H
 #define KV_LIST_H
 
-/* Listings of the entries below a prefix, or of their names, and the index that such a listing has
- * (Consul's KVS.List and KVS.ListKeys). They are read in steps, so that a long one never holds up
- * the caller's loop. All steps read the same state. */
+/* Lists the entries or key names under a prefix, and computes the index of the listing (Consul's
+ * KVS.List and KVS.ListKeys). A listing is read in steps, so that a long one does not block the
+ * event loop. All steps must read the same state. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -15,39 +15,44 @@
 #include "kv/util/slice.h"
 
 enum {
-    KV_LIST_COUNT_MAX = 2048,      /* entries that one step reads, */
-    KV_LIST_TOMBSTONES_MAX = 8192, /* and tombstones */
+    KV_LIST_COUNT_MAX = 2048, /* Maximum number of entries that one step of a listing reads. */
+    /* Maximum number of tombstones that one step of a listing reads. */
+    KV_LIST_TOMBSTONES_MAX = 8192,
 };
 
-/* One step through the entries. */
+/* The state of one step of a listing. */
 struct kv_list {
     struct kv_scan scan;
     struct slice prefix;
-    struct slice key; /* of the last entry; borrowed from the scan */
+    struct slice key; /* The key of the last entry read; borrowed from the scan. */
     size_t count;
 };
 
-/* Begins a step: at the first entry below `prefix` with an empty `last`, else where the step before
- * it ended. Unless it fails, kv_list_end must follow. */
+/* Begins a step. `last` holds the position where the previous step ended, and is empty for the
+ * first step. `prefix` is borrowed until kv_list_end, which the caller must call unless this
+ * function returns a store error. */
 int kv_list_begin(struct kv_list *list, struct store_txn *txn, struct slice prefix,
                   struct buffer *last);
-/* Reads the next entry, and raises `*index` to its ModifyIndex. STORE_ENOTFOUND at the end. */
+/* Reads the next entry, and raises `*index` to the entry's ModifyIndex if that is higher. Returns
+ * STORE_ENOTFOUND at the end of the listing. */
 int kv_list_next(struct kv_list *list, struct kv_entry *entry, uint64_t *index);
-/* Whether the step has read as many entries as it may. */
+/* Returns true if the step has read KV_LIST_COUNT_MAX entries and should end. */
 bool kv_list_full(const struct kv_list *list);
-/* Ends the step, and leaves in `last` where the next one goes on. `rc` is what kv_list_next
- * returned last: after STORE_ENOTFOUND `*listed` is set, and kv_list_index follows. Returns 0 or an
- * error. */
+/* Ends the step and saves the position for the next one in `last`. `rc` is the last result of
+ * kv_list_next. If it is STORE_ENOTFOUND, this sets `*listed`, and the caller continues with
+ * kv_list_index. Returns 0 or a store error. */
 int kv_list_end(struct kv_list *list, int rc, struct buffer *last, bool *listed);
 
-/* When all entries are listed: one step of raising `*index` to that of the whole listing, which
- * deletions below the prefix count for, too. `*done`: that was the last step. */
+/* Runs one step of computing the listing's index, after all entries have been read. Deletions under
+ * the prefix also raise `*index`. Call it repeatedly with the same `last` until it sets `*done`.
+ * Returns 0 or a store error. */
 int kv_list_index(struct store_txn *txn, struct slice prefix, struct buffer *last, uint64_t *index,
                   bool *done);
 
-/* The name of `key` in a listing of names: it ends with the first separator behind the prefix, if
- * there is one. Keeps it in `name`, which is empty before the first one. False: `name` had it
- * already, since many keys may be cut to the same name, one after the other. */
+/* Computes the name under which `key` appears in a listing of keys: the key up to and including the
+ * first separator after the prefix, or else the whole key. Stores the result in `name`, which must
+ * be empty before the first call. Returns false if the name is the same as in the previous call, so
+ * that the caller can skip duplicates. */
 bool kv_list_name(struct buffer *name, struct slice key, struct slice prefix,
                   struct slice separator);
 

@@ -1,3 +1,6 @@
+/* Opening and closing the state store, its transactions and savepoints, and the list of changes
+ * that wakes blocking queries. */
+
 #include "kv/store_internal.h"
 
 #include <errno.h>
@@ -11,19 +14,23 @@
 
 enum {
     STORE_FORMAT = 1,
-    STORE_SPARSE_FACTOR = 4, /* a file of so many times its data is compacted */
+    STORE_SPARSE_FACTOR = 4, /* A file that is this many times the size of its data is compacted. */
+    /* Maximum size of the mark file, which records whether data.mdb can be trusted. */
     STORE_MARK_BYTES_MAX = 512,
-    STORE_BLOCK_BYTES = 512, /* of st_blocks */
+    STORE_BLOCK_BYTES = 512, /* The unit of st_blocks. */
     STORE_MEMORY_PATH_BYTES = 64,
 };
 
+/* Default limit on the size of the data in the state store. */
 #define STORE_BYTES_MAX_DEFAULT ((size_t)16 << 30)
-/* The map beyond bytes_max: an eighth of it, and no less than this. */
+/* Minimum size of the reserve above bytes_max. The reserve is normally an eighth of bytes_max. */
 #define STORE_RESERVE_BYTES_MIN ((size_t)4 << 20)
-/* What LMDB takes for a reader is a cache line; its head is smaller than a page. */
+/* Upper bound for the size of LMDB's lock file: a cache line per reader, plus a page for the
+ * header. */
 #define STORE_LOCK_BYTES (STORE_READERS_MAX * 64 + 4096)
 #define STORE_AHEAD_STEP_BYTES ((uint64_t)4 << 20)
-/* A short write on a file system with less free than this was a full disk, not a broken one. */
+/* A short write is treated as a full disk rather than an I/O error if less than this much space is
+ * free. */
 #define STORE_DISK_FULL_BYTES ((uint64_t)16 << 20)
 
 static const char STORE_DATA_NAME[] = "data.mdb";
@@ -31,7 +38,7 @@ static const char STORE_COPY_NAME[] = "data.new";
 static const char STORE_LOCK_NAME[] = "lock.mdb";
 static const char STORE_MARK_NAME[] = "mark";
 static const char STORE_MARK_NEW_NAME[] = "mark.new";
-/* LMDB's key: STORE_KEY_TAG and the name. */
+/* The LMDB key of the format version: STORE_KEY_TAG followed by the name. */
 static const char store_format_name[] = "\x6b"
                                         "format";
 static const char STORE_MARK_CLEAN[] = "proconsul-store 1 clean\n";
@@ -121,11 +128,11 @@ int store_txn_error(struct store_txn *txn, int rc)
     return code;
 }
 
-/* --- the mark: whether data.mdb may be trusted --- */
+/* --- the mark file, which records whether data.mdb can be trusted --- */
 
-/* The mark of a store in use. Names the boot of the machine (its page cache holds what was not
- * synced) and the very file (a copy of a live one may be torn). Without a boot's name it is one
- * that nobody trusts. */
+/* Formats the mark for a store that is in use. The mark includes the boot ID, because unsynced data
+ * survives only in the page cache. It also includes the file's device and inode, because a copy of
+ * an open store may be inconsistent. Without a boot ID, the mark is one that is never trusted. */
 static void store_mark_open(const char *boot_id, const struct stat *data,
                             char out[STORE_MARK_BYTES_MAX])
 {
@@ -137,7 +144,8 @@ static void store_mark_open(const char *boot_id, const struct stat *data,
                    (unsigned long long)data->st_dev, (unsigned long long)data->st_ino);
 }
 
-/* Empty text when there is no mark that can be read: such a store is not trusted. */
+/* Reads the mark file into `out`. An unreadable mark yields an empty string, which is never
+ * trusted. */
 static void store_mark_read(int dir_fd, char out[STORE_MARK_BYTES_MAX])
 {
     const int fd = openat(dir_fd, STORE_MARK_NAME, O_RDONLY | O_CLOEXEC);
@@ -161,7 +169,7 @@ static int store_mark_write(int dir_fd, const char *text, struct errmsg *err)
         return errmsg_set_errno(err, store_error_from(errno),
                                 "failed to create the state store's file %s", STORE_MARK_NEW_NAME);
     }
-    errno = ENOSPC; /* What a short write means. */
+    errno = ENOSPC; /* A short write does not set errno; report it as a full disk. */
     if (write(fd, text, size) != (ssize_t)size || fsync(fd) != 0) {
         const int rc =
             errmsg_set_errno(err, store_error_from(errno),
@@ -177,7 +185,8 @@ static int store_mark_write(int dir_fd, const char *text, struct errmsg *err)
     return STORE_OK;
 }
 
-/* The mark goes first: a crash between leaves a store that is wiped again. */
+/* Deletes the store's files. The mark is removed first, so that after a crash in between the next
+ * open wipes the store again. */
 static int store_wipe(int dir_fd, struct errmsg *err)
 {
     const char *const names[] = {STORE_MARK_NAME, STORE_DATA_NAME, STORE_LOCK_NAME};
@@ -194,17 +203,19 @@ static int store_wipe(int dir_fd, struct errmsg *err)
     return STORE_OK;
 }
 
-/* After an I/O error nobody knows what the file holds: without its mark the next open wipes it. */
+/* Removes the mark so that the next open wipes the store. The file's contents are unknown after an
+ * I/O error. */
 static void store_suspect(struct store *store)
 {
     if (!store->suspect) {
         store->suspect = true;
-        (void)unlinkat(store->dir_fd, STORE_MARK_NAME, 0); /* Best effort: the disk is failing. */
+        /* Best effort, as the disk is failing. */
+        (void)unlinkat(store->dir_fd, STORE_MARK_NAME, 0);
         (void)fsync(store->dir_fd);
     }
 }
 
-/* --- life --- */
+/* --- opening and closing --- */
 
 const char *store_boot_id(char out[STORE_BOOT_ID_BYTES])
 {
@@ -224,7 +235,7 @@ const char *store_boot_id(char out[STORE_BOOT_ID_BYTES])
     return out;
 }
 
-/* Makes a folder in memory; `path` has room for it. */
+/* Creates a temporary directory, in /dev/shm if possible, and writes its name to `path`. */
 static int store_make_memory_dir(char path[STORE_MEMORY_PATH_BYTES], struct errmsg *err)
 {
     const char *base = access("/dev/shm", W_OK) == 0 ? "/dev/shm" : "/tmp";
@@ -237,10 +248,11 @@ static int store_make_memory_dir(char path[STORE_MEMORY_PATH_BYTES], struct errm
     return STORE_OK;
 }
 
-/* What is open stays; the names go, so that nothing is left behind, however the process ends. */
+/* Unlinks the files and directory of an in-memory store, so that nothing is left behind however the
+ * process ends. The open files remain usable. */
 static void store_remove_names(const struct store *store)
 {
-    (void)store_wipe(store->dir_fd, NULL); /* If it fails, a few files stay behind. */
+    (void)store_wipe(store->dir_fd, NULL); /* A failure only leaves a few files behind. */
     (void)rmdir(store->dir);
 }
 
@@ -266,7 +278,8 @@ static int store_open_dir(struct store *store, const char *dir, struct errmsg *e
     return STORE_OK;
 }
 
-/* Whether what is in the folder may be used. Clean, or of this boot and this very file. */
+/* Returns true if the existing data can be used. That is the case if the store was closed cleanly,
+ * or if this same file was last opened during the current boot. */
 static bool store_trusted(const struct store *store, const struct stat *data, const char *boot_id)
 {
     char found[STORE_MARK_BYTES_MAX];
@@ -283,9 +296,10 @@ static bool store_trusted(const struct store *store, const struct stat *data, co
     return strcmp(found, expected) == 0;
 }
 
-/* The limit, twice, because a load keeps the state that it replaces until it is done; and the
- * reserve. Address space only: the limit itself is kept by store_put. A file that grew under a
- * higher limit needs its reserve, too. */
+/* Returns the size of the memory map: twice the limit, plus the reserve. The factor of two is
+ * needed because a load keeps the old state until it commits. If the file grew under an earlier,
+ * higher limit, its size is used instead. The map takes only address space; store_put enforces the
+ * limit. */
 static size_t store_map_bytes(const struct store *store)
 {
     size_t data_bytes = store->limit_bytes;
@@ -302,10 +316,10 @@ static size_t store_map_bytes(const struct store *store)
     return (2 * data_bytes + reserve_bytes) / store->page_bytes * store->page_bytes;
 }
 
-/* LMDB maps the lock file, its table of readers, and leaves holes in it. Touching one on a full
- * disk would end the process (SIGBUS), so the blocks are allocated here. Before LMDB opens the
- * file: to close it later would drop LMDB's locks on it. A disk that is full already keeps no
- * server from starting. */
+/* Allocates disk blocks for LMDB's lock file. LMDB maps this file and leaves holes in it, and
+ * touching a hole on a full disk would kill the process with SIGBUS. This must run before LMDB
+ * opens the file, because closing our descriptor later would drop LMDB's locks. Errors are ignored
+ * so that a server can start on a full disk. */
 static void store_allocate_lock(const struct store *store)
 {
     const int fd = openat(store->dir_fd, STORE_LOCK_NAME, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
@@ -347,7 +361,7 @@ int store_format_put(const struct store *store, MDB_txn *mdb_txn)
     return mdb_put(mdb_txn, store->dbis[STORE_META], &key, &value, 0);
 }
 
-/* Opens the tables, creating what is missing, and looks at the format. */
+/* Opens the tables, creates any that are missing, and checks the format version. */
 static int store_open_tables(struct store *store)
 {
     MDB_val key = {sizeof(store_format_name) - 1, (void *)(uintptr_t)store_format_name};
@@ -384,22 +398,22 @@ static uint64_t store_disk_free_bytes(const struct store *store)
     return fstatvfs(store->dir_fd, &fs) == 0 ? (uint64_t)fs.f_bavail * fs.f_frsize : 0;
 }
 
-/* Where LMDB's next new page goes. */
+/* Returns the file offset at which LMDB would add its next page. */
 static uint64_t store_end_bytes(const struct store *store)
 {
     MDB_envinfo info;
 
-    (void)mdb_env_info(store->env, &info); /* Fails only without an environment. */
+    (void)mdb_env_info(store->env, &info); /* Fails only for a NULL environment. */
     return ((uint64_t)info.me_last_pgno + 1) * store->page_bytes;
 }
 
-/* LMDB uses free pages again, but never gives them back. So a file that is mostly free is replaced
- * by a compact copy. True: it was, and must be opened again. */
+/* Replaces a mostly empty file with a compact copy, because LMDB reuses free pages but never
+ * shrinks its file. Returns true if the file was replaced and must be reopened. */
 static bool store_compact(struct store *store)
 {
     struct store_usage usage;
 
-    (void)unlinkat(store->dir_fd, STORE_COPY_NAME, 0); /* A crash may have left one. */
+    (void)unlinkat(store->dir_fd, STORE_COPY_NAME, 0); /* A crash may have left an old copy. */
     store_usage(store, &usage);
     if (store_end_bytes(store) < STORE_AHEAD_BYTES + STORE_SPARSE_FACTOR * usage.used_bytes ||
         store_disk_free_bytes(store) < STORE_AHEAD_BYTES + 2 * usage.used_bytes) {
@@ -432,8 +446,7 @@ static int store_open_data(struct store *store)
     return rc;
 }
 
-/* Opens data.mdb, wiping it first if it is not to be trusted, or if LMDB cannot make sense of it.
- */
+/* Opens data.mdb. Wipes it first if it cannot be trusted, or if LMDB finds it corrupt. */
 static int store_open_trusted(struct store *store, const char *boot_id, bool *wiped,
                               struct errmsg *err)
 {
@@ -467,14 +480,14 @@ static int store_open_trusted(struct store *store, const char *boot_id, bool *wi
     }
 }
 
-/* Closes without a word about how: the mark stays as it is. */
+/* Frees the store without updating the mark file. */
 static void store_free(struct store *store)
 {
     if (store->env != NULL) {
         mdb_env_close(store->env);
     }
     if (store->dir_fd >= 0) {
-        close(store->dir_fd); /* Ends the lock. */
+        close(store->dir_fd); /* Releases the lock. */
     }
     free(store->dir);
     free(store);
@@ -515,9 +528,10 @@ int store_open(const struct store_options *options, struct store **out, bool *wi
         rc = errmsg_set_errno(err, STORE_EIO, "failed to stat %s/%s", store->dir, STORE_DATA_NAME);
         goto fail;
     }
-    store_mark_open(options->boot_id, &data, mark); /* Durable before the first commit. */
+    /* The "in use" mark must be on disk before the first commit. */
+    store_mark_open(options->boot_id, &data, mark);
     store_mark_read(store->dir_fd, found);
-    /* What is there already is not written again: a full disk keeps no server from restarting. */
+    /* Do not rewrite an identical mark, so that a server can restart on a full disk. */
     if (strcmp(found, mark) != 0) {
         rc = store_mark_write(store->dir_fd, mark, err);
         if (rc != 0) {
@@ -549,7 +563,8 @@ void store_close(struct store *store)
         if (mdb_env_sync(store->env, 1) != 0) {
             store_suspect(store);
         } else {
-            /* If this fails the old mark stays, and the next open wipes after another boot. */
+            /* If this fails, the "in use" mark remains, and the store is wiped after the next
+             * reboot. */
             (void)store_mark_write(store->dir_fd, STORE_MARK_CLEAN, NULL);
         }
     }
@@ -577,9 +592,9 @@ void store_allocate_ahead(struct store *store)
     if (wanted_bytes <= store->allocated_bytes || mdb_env_get_fd(store->env, &fd) != 0) {
         return;
     }
-    /* To the next whole step, not page by page. The file's size stays: store_map_bytes takes it for
-     * the data's. The first call begins at 0 and so fills the holes, too: pages that were freed
-     * before they were ever written. */
+    /* Allocate in whole steps rather than page by page. The file size must not change, because
+     * store_map_bytes treats it as the size of the data. The first call starts at offset 0, so it
+     * also fills the holes left by pages that were freed before they were ever written. */
     const uint64_t target_bytes =
         (wanted_bytes / STORE_AHEAD_STEP_BYTES + 1) * STORE_AHEAD_STEP_BYTES;
     if (fallocate(fd, FALLOC_FL_KEEP_SIZE, (off_t)store->allocated_bytes,
@@ -599,7 +614,7 @@ void store_usage(struct store *store, struct store_usage *out)
                                 .disk_free_bytes = store_disk_free_bytes(store)};
     if (mdb_env_get_fd(store->env, &fd) == 0 && fstat(fd, &data) == 0) {
         out->file_bytes = (uint64_t)data.st_blocks * STORE_BLOCK_BYTES;
-        if (out->file_bytes > end_bytes) { /* The rest is allocated ahead. */
+        if (out->file_bytes > end_bytes) { /* The excess was allocated in advance. */
             out->disk_free_bytes += out->file_bytes - end_bytes;
             out->file_bytes = end_bytes;
         }
@@ -694,7 +709,7 @@ int store_write_begin(struct store *store, struct store_txn *txn)
 
     *txn = (struct store_txn){.store = store, .write = true, .note_last_offset = SIZE_MAX};
     const bool others = atomic_exchange(&store->write_active, true);
-    assert(!others); /* LMDB would wait for ever, or for as long as a load takes. */
+    assert(!others); /* A second writer would block in LMDB, forever or until a load finishes. */
     const int rc = mdb_txn_begin(store->env, NULL, 0, &mdb_txn);
     if (rc != 0) {
         atomic_store(&store->write_active, false);
@@ -731,7 +746,7 @@ int store_write_commit(struct store_txn *txn)
     store_changes_free(txn);
     int code = store_error_from(rc);
     if (code == STORE_EIO) {
-        /* LMDB calls a write that was cut short EIO, whatever cut it. */
+        /* LMDB reports every short write as EIO, even if the cause is a full disk. */
         if (rc == EIO && store_disk_free_bytes(store) < STORE_DISK_FULL_BYTES) {
             code = STORE_EFULL;
         } else {
@@ -753,7 +768,7 @@ void store_write_abort(struct store_txn *txn)
 
 /* --- savepoints --- */
 
-/* A cursor belongs to the LMDB transaction that opened it. */
+/* Closes the cached cursors, which are valid only in the LMDB transaction that opened them. */
 static void store_places_close(struct store_txn *txn)
 {
     for (size_t i = 0; i < STORE_DBI_COUNT; i++) {
@@ -848,7 +863,7 @@ bool store_changes_next(struct reader *it, enum store_topic *topic, struct slice
     }
     const uint8_t number = reader_u8(it);
     *key = reader_string(it);
-    assert(!it->failed); /* Our own bytes. */
+    assert(!it->failed); /* store_note wrote these bytes, so they are valid. */
     assert(number < STORE_TOPIC_COUNT);
     *topic = (enum store_topic)number;
     return true;

@@ -1,23 +1,25 @@
 #ifndef KV_STORE_H
 #define KV_STORE_H
 
-/* The replicated state on LMDB: one environment, one table per kind of record, and the applied
- * (term, index) in the same transactions as the data. Committed with MDB_NOSYNC: consistent after a
- * process crash, rebuilt from the log after a machine crash (store_open tells which).
+/* The state store, which holds the replicated state in LMDB. It has one table per kind of record.
+ * The applied Raft position (term, index) is written in the same transactions as the data. Commits
+ * use MDB_NOSYNC, so the store survives a process crash but must be rebuilt from the Raft log after
+ * a machine crash. store_open detects which case applies.
  *
- * One writer at a time (the loop thread, or one that loads: store_load); readers in any thread,
- * each with its own store_txn. Slices read are borrowed from the map until the transaction ends (a
- * write transaction: until its next write, so what was read must be copied before it is written
- * back).
+ * There is one writer at a time: the event loop, or a thread that runs a store_load. Any thread may
+ * read, using its own store_txn. Slices that are read point into the memory map and are valid until
+ * the transaction ends. In a write transaction they are valid only until the next write, so copy a
+ * value before writing it back.
  *
- * Keys of any length are taken, the empty one too: LMDB's own limits (1 to 511 bytes) are hidden
- * here. A key of STORE_KEY_INLINE_BYTES and more is kept as a path: each full piece of that many
- * bytes leads to a folder record, its rest is a record in the last folder. Byte order is the order
- * of scans throughout, and a long key costs one look-up per piece, however many share a prefix.
+ * Keys may have any length, including zero, although LMDB accepts only 1 to 511 bytes. Long keys
+ * are split into chunks (see store_internal.h) and cost one lookup per chunk, however many keys
+ * share a prefix. Scans always return keys in byte order.
  *
- * Space: puts that make the store grow are refused (STORE_EFULL) once `bytes_max` bytes are in use;
- * a reserve beyond that lets deletions, releases and bookkeeping through, so that a full store can
- * be emptied. */
+ * Once `bytes_max` bytes are in use, puts that would grow the store fail with STORE_EFULL. A
+ * reserve above that limit allows deletions, lock releases and bookkeeping, so that a full store
+ * can be emptied.
+ *
+ * Unless stated otherwise, functions that return int return an enum store_error. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -31,147 +33,173 @@ enum store_error {
     STORE_OK = 0,
     STORE_ENOMEM = -1,
     STORE_EIO = -2,
-    STORE_EFULL = -3, /* map or disk full; abort the transaction: nothing has changed */
+    STORE_EFULL = -3, /* The store or the disk is full. The caller must abort the transaction. */
     STORE_ENOTFOUND = -4,
-    STORE_ECORRUPT = -5, /* a record does not decode */
+    STORE_ECORRUPT = -5, /* A record cannot be decoded. */
 };
+/* Returns a static message for an enum store_error. Unknown codes get a generic message. */
 const char *store_strerror(int code);
 
+/* Keys of this size or longer are split into chunks of this size. */
 enum { STORE_KEY_INLINE_BYTES = 480 };
 
-/* Read transactions open at once: DNS threads, workers and the loop. */
+/* Maximum number of read transactions that DNS threads, workers and the event loop can have open at
+ * once. */
 enum { STORE_READERS_MAX = 256 };
 
 enum { STORE_BOOT_ID_BYTES = 64 };
 
-/* Disk space held for data to come: see store_allocate_ahead. */
+/* Disk space that is allocated in advance for future writes; see store_allocate_ahead. */
 enum { STORE_AHEAD_BYTES = 16 * 1024 * 1024 };
 
-/* Commands carry some of these numbers: new ones go to the end. */
+/* The store's tables, each described as key -> value. Raft commands contain some of these numbers,
+ * so add new tables at the end. */
 enum store_table {
-    STORE_META,       /* format, applied term and index, the store's own numbers: not replicated */
-    STORE_INDEX,      /* name of a table or topic -> highest index; see store_index_* */
+    STORE_META,       /* Format version, applied position and internal counters; not replicated. */
+    STORE_INDEX,      /* table or topic name -> Raft index of its last change */
     STORE_KV,         /* key -> entry (kv.h) */
-    STORE_TOMBSTONE,  /* deleted key -> index of its deletion */
-    STORE_LOCK_DELAY, /* key -> until, duration (session.h) */
-    STORE_SESSION,    /* uuid bytes -> session (session.h) */
-    STORE_SESSION_NODE, /* lower-case node name, NUL, uuid bytes -> empty */
-    STORE_SESSION_KEY,  /* uuid bytes, key held -> empty */
+    STORE_TOMBSTONE,  /* deleted key -> Raft index of the deletion */
+    STORE_LOCK_DELAY, /* key -> end time and duration of the lock-delay (session.h) */
+    STORE_SESSION,    /* session UUID -> session (session.h) */
+    STORE_SESSION_NODE, /* lower-case node name, NUL, session UUID -> empty */
+    STORE_SESSION_KEY,  /* session UUID, locked key -> empty */
     STORE_NODE,         /* lower-case node name -> node (kv/catalog/catalog.h) */
-    STORE_NODE_ID,      /* node id text -> lower-case node name */
+    STORE_NODE_ID,      /* node ID as text -> lower-case node name */
     STORE_SERVICE,      /* lower-case node name, NUL, service id -> service */
-    STORE_SERVICE_NAME, /* lower-case service name, NUL, lower-case node name, NUL, service id ->
-                           empty */
-    STORE_CHECK,        /* lower-case node name, NUL, check id -> check */
-    STORE_COORDINATE,   /* lower-case node name -> coordinate (server/state/coordinate.h) */
-    STORE_STAGED,       /* what a restore has brought so far (server/state/restore.h) */
-    STORE_SETTING,      /* name -> the cluster's settings (server/state/autopilot.h) and its id
-                           (server/state/cluster_id.h) */
-    STORE_ACL,          /* tokens, policies and roles (server/state/acl.h) */
-    STORE_JOURNAL,      /* id -> what happened, and why (server/state/journal.h) */
+    /* lower-case service name, NUL, lower-case node name, NUL, service id -> empty */
+    STORE_SERVICE_NAME,
+    STORE_CHECK,      /* lower-case node name, NUL, check id -> check */
+    STORE_COORDINATE, /* lower-case node name -> coordinate (server/state/coordinate.h) */
+    STORE_STAGED,     /* Records received so far by a running restore (server/state/restore.h). */
+    /* name -> a cluster setting (server/state/autopilot.h) or the cluster ID
+     * (server/state/cluster_id.h) */
+    STORE_SETTING,
+    STORE_ACL,     /* ACL tokens, policies and roles (server/state/acl.h). */
+    STORE_JOURNAL, /* entry ID -> journal entry (server/state/journal.h) */
     STORE_TABLE_COUNT
 };
 
-/* What changed, for whoever waits (watch.h). */
+/* The kinds of change that a blocking query can wait for (watch.h). */
 enum store_topic {
-    STORE_TOPIC_KV,      /* key: the entry's key */
-    STORE_TOPIC_SESSION, /* key: the session's id, 16 bytes */
-    /* Records of a node, by its name; all names in lower case. */
-    STORE_TOPIC_NODE,     /* the node's own */
-    STORE_TOPIC_SERVICES, /* its services */
-    STORE_TOPIC_CHECK,    /* its checks, those of its services included */
-    /* Records of a service, by its name. */
-    STORE_TOPIC_INSTANCE,      /* its instances and their nodes */
-    STORE_TOPIC_SERVICE_CHECK, /* the checks of its instances */
-    STORE_TOPIC_SERVICE,       /* both, and its nodes' checks */
-    STORE_TOPIC_COORDINATE,    /* key empty: the table as a whole */
-    STORE_TOPIC_ACL,           /* the same */
-    STORE_TOPIC_JOURNAL,       /* the same */
+    STORE_TOPIC_KV,      /* Keyed by the entry's key. */
+    STORE_TOPIC_SESSION, /* Keyed by the 16-byte session ID. */
+    /* These topics are keyed by lower-case node name. */
+    STORE_TOPIC_NODE,     /* The node record itself. */
+    STORE_TOPIC_SERVICES, /* The node's services. */
+    STORE_TOPIC_CHECK,    /* The node's checks, including those of its services. */
+    /* These topics are keyed by lower-case service name. */
+    STORE_TOPIC_INSTANCE,      /* The service's instances and their nodes. */
+    STORE_TOPIC_SERVICE_CHECK, /* The checks of the service's instances. */
+    STORE_TOPIC_SERVICE,       /* Both of the above, and the checks of the instances' nodes. */
+    STORE_TOPIC_COORDINATE,    /* The whole coordinate table; the key is empty. */
+    STORE_TOPIC_ACL,           /* The whole ACL table; the key is empty. */
+    STORE_TOPIC_JOURNAL,       /* The whole journal; the key is empty. */
     STORE_TOPIC_COUNT
 };
 
 struct store;
 
 struct store_options {
-    const char *dir;     /* created if missing; NULL: a place in memory, gone with the process */
-    size_t bytes_max;    /* the file grows by itself up to this and the reserve; 0: 16 GiB */
-    const char *boot_id; /* identity of this boot of the machine; a store last used under another
-                            one, and not closed in order, is wiped (the log rebuilds it). NULL:
-                            never trust an unclean one */
+    /* The directory, which is created if missing. NULL selects a temporary in-memory store. */
+    const char *dir;
+    /* Limit on the size of the data; 0 means 16 GiB. The file grows on demand up to this limit plus
+     * a reserve. */
+    size_t bytes_max;
+    /* Identifies the current boot of the machine. A store that was not closed cleanly is wiped if
+     * it was last used under another boot ID, and the Raft log then rebuilds it. With NULL, such a
+     * store is always wiped. */
+    const char *boot_id;
 };
 
-/* Reads the identity of this boot of the machine; NULL when it has none. */
+/* Reads the kernel's boot ID into `out` and returns `out`. Returns NULL if it is unavailable. */
 const char *store_boot_id(char out[STORE_BOOT_ID_BYTES]);
 
-/* Returns owned. `*wiped` tells that there was a state, that it was not trusted, and that the store
- * starts empty. Errors: STORE_EIO (also: another process has it open), STORE_ENOMEM, STORE_EFULL,
- * with the reason in `err`. */
+/* Opens or creates a store, which the caller closes with store_close. Sets `*wiped` if existing
+ * data could not be trusted and was discarded. On failure, returns STORE_EIO (also if another
+ * process has the store open), STORE_ENOMEM or STORE_EFULL, with the reason in `err`. */
 int store_open(const struct store_options *options, struct store **out, bool *wiped,
                struct errmsg *err);
-/* Syncs, marks the close as clean, frees. No transaction may be open. Accepts NULL. When the sync
- * fails, or any input or output did before, the mark says so: the next open wipes. */
+/* Syncs the store, marks it as cleanly closed and frees it. No transaction may be open. Accepts
+ * NULL. If the sync or any earlier I/O failed, the store is not marked clean and the next open
+ * wipes it. */
 void store_close(struct store *store);
 
-/* Allocates disk space for STORE_AHEAD_BYTES beyond the data, so that writes go on for a while when
- * another program fills the disk. Call it every now and then, from one thread: it costs a system
- * call only when the data has grown. Where the file system cannot do it, or has no space, nothing
- * happens. */
+/* Allocates STORE_AHEAD_BYTES of disk space beyond the data, so that writes can continue for a
+ * while if another program fills the disk. Call it periodically from one thread. It makes a system
+ * call only if the data has grown, and does nothing if the file system cannot allocate the
+ * space. */
 void store_allocate_ahead(struct store *store);
 
-/* Bytes in use, the limit, what the data occupies in the file, and bytes free for more: those of
- * the disk, and those allocated ahead. */
+/* The store's space usage. `used_bytes` counts the pages that hold data, and `file_bytes` is the
+ * disk space that the file occupies. Space that was allocated in advance counts as
+ * `disk_free_bytes` rather than as `file_bytes`. */
 struct store_usage {
     uint64_t used_bytes;
     uint64_t limit_bytes;
     uint64_t file_bytes;
     uint64_t disk_free_bytes;
 };
-/* From any thread. */
+/* Reports the current space usage. May be called from any thread. A figure that cannot be
+ * determined is 0. */
 void store_usage(struct store *store, struct store_usage *out);
 
 struct store_txn {
     struct store *store;
     void *mdb_txn;
     bool write;
-    struct buffer changes; /* write: topics and keys noted, in order; see store_changes_* */
-    struct buffer scratch; /* the caller's, for composed keys; freed with the transaction */
-    struct journal_hook *journal_hook; /* the caller's: see journal_hook.h; NULL: none */
-    uint64_t tables_written;           /* write: a bit for each enum store_table */
-    size_t kv_pages; /* write: roughly how many pages of STORE_KV its puts have changed */
-    /* The store's. */
-    int failure;                         /* what broke the transaction, 0: nothing yet */
-    uint64_t used_bytes;                 /* write: an upper estimate, for the limit */
-    uint64_t topics_noted;               /* write: bits of the topics noted as a whole */
-    size_t note_last_offset;             /* write: where in `changes` the last one begins */
-    struct store_cursors *cursors;       /* read: kept open for the next scan */
-    uintptr_t kv_last;                   /* write: where in memory the last of those puts went */
-    void *places[STORE_TABLE_COUNT + 1]; /* write: a cursor at each table's last record used */
+    struct buffer changes; /* Changes recorded by store_note, in order. Write transactions only. */
+    /* Scratch space in which callers build keys; freed with the transaction. */
+    struct buffer scratch;
+    struct journal_hook *journal_hook; /* Optional, owned by the caller; see journal_hook.h. */
+    uint64_t tables_written; /* One bit for each enum store_table that has been written. */
+    size_t kv_pages;         /* Approximate number of STORE_KV pages changed by puts. */
+    /* Private to the store. */
+    int failure;                   /* The first error that broke the transaction, or 0. */
+    uint64_t used_bytes;           /* Upper estimate of the store's size, for checking the limit. */
+    uint64_t topics_noted;         /* One bit for each topic that was noted with an empty key. */
+    size_t note_last_offset;       /* Offset of the last entry in `changes`. */
+    struct store_cursors *cursors; /* A read transaction's cursors, cached for the next scan. */
+    uintptr_t kv_last;             /* Memory address of the last record put into STORE_KV. */
+    /* A write transaction's cursors, each at the last record used in its table. */
+    void *places[STORE_TABLE_COUNT + 1];
 };
 
-/* A read transaction sees the last committed state. Short: it pins pages. reset/renew keep its slot
- * between batches (reset ends the snapshot without freeing the txn). */
+/* Begins a read transaction, which sees the last committed state. End it with store_read_end, and
+ * keep it short, because it prevents LMDB from reusing pages. Returns STORE_ENOMEM if memory or
+ * reader slots run out. */
 int store_read_begin(struct store *store, struct store_txn *txn);
+/* Releases a read transaction's snapshot but keeps its reader slot for store_read_renew. Slices
+ * read earlier become invalid. */
 void store_read_reset(struct store_txn *txn);
+/* Restarts a read transaction after store_read_reset, on the last committed state. Returns 0 or a
+ * store error. */
 int store_read_renew(struct store_txn *txn);
+/* Ends a read transaction and frees its resources. Does nothing if it has already ended or failed
+ * to begin. */
 void store_read_end(struct store_txn *txn);
-/* Two read transactions of a store with the same number see the same state. Never 0. */
+/* Returns a nonzero ID of the state that a read transaction sees. Two read transactions on the same
+ * store see the same state if their IDs are equal. */
 uint64_t store_read_id(const struct store_txn *txn);
 
-/* For a writer that keeps its transaction open over several turns: `commit` is called whenever the
- * calling thread begins or renews a read, so that it sees its own writes. An error of it is the
- * read's. Other threads see only what is committed, and must not know the store yet. */
+/* Supports a writer that keeps its transaction open across event loop iterations. The store calls
+ * `commit` whenever the calling thread begins or renews a read, so that the thread sees its own
+ * writes. If `commit` fails, the read fails with the same error. Other threads see only committed
+ * data. Call this before any other thread uses the store. */
 void store_before_read(struct store *store, int (*commit)(void *context), void *context);
 
+/* Begins the write transaction. No other write transaction may be open. On success, end it with
+ * store_write_commit or store_write_abort. Returns 0 or a store error. */
 int store_write_begin(struct store *store, struct store_txn *txn);
-/* On failure nothing has changed, and the transaction is over too. After success the noted changes
- * stay readable until store_changes_free. */
+/* Commits and ends the transaction. On success, the noted changes remain readable, and the caller
+ * frees them with store_changes_free. On failure, including any earlier failure that broke the
+ * transaction, returns a store error and leaves the store unchanged. */
 int store_write_commit(struct store_txn *txn);
+/* Ends a write transaction and discards its writes and noted changes. Safe to call if it has
+ * already ended. */
 void store_write_abort(struct store_txn *txn);
 
-/* A part of a write transaction that can be undone: writes, what they noted and the space that they
- * took are dropped by _rollback, and become part of the transaction by _commit. Not nested. Scans,
- * and slices read before, end with each of the three calls. A failure that breaks the transaction
- * (STORE_EFULL, STORE_EIO) breaks it after a rollback too. */
+/* A part of a write transaction that can be rolled back. Savepoints cannot be nested. Beginning,
+ * committing or rolling back a savepoint invalidates all scans and all slices read earlier. */
 struct store_savepoint {
     void *mdb_parent;
     uint64_t used_bytes;
@@ -179,100 +207,137 @@ struct store_savepoint {
     size_t changes_bytes;
     size_t note_last_offset;
 };
+/* Begins a savepoint. On success, end it with store_savepoint_commit or store_savepoint_rollback.
+ * Returns 0 or a store error. */
 int store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoint);
-/* On failure the transaction must be aborted. */
+/* Makes the savepoint's writes part of the enclosing transaction. If this fails, the caller must
+ * abort the transaction. */
 int store_savepoint_commit(struct store_txn *txn, struct store_savepoint *savepoint);
+/* Discards the savepoint's writes and noted changes, and releases their space. A transaction that
+ * was broken by STORE_EFULL or STORE_EIO remains broken. */
 void store_savepoint_rollback(struct store_txn *txn, struct store_savepoint *savepoint);
 
-/* STORE_ENOTFOUND when missing. */
+/* Looks up a record. `*value` borrows from the transaction. Returns STORE_ENOTFOUND if the key does
+ * not exist. */
 int store_get(struct store_txn *txn, enum store_table table, struct slice key, struct slice *value);
-/* Borrows key and value; the value must not be borrowed from this very transaction. */
+/* Inserts or replaces a record, copying the key and value. The value must not point into memory
+ * read from this transaction. Returns STORE_EFULL if the size limit is reached. Any failure breaks
+ * the transaction. */
 int store_put(struct store_txn *txn, enum store_table table, struct slice key, struct slice value);
-/* STORE_ENOTFOUND when missing. */
+/* Deletes a record. Returns STORE_ENOTFOUND if the key does not exist. */
 int store_delete(struct store_txn *txn, enum store_table table, struct slice key);
+/* Gets the number of records in a table without scanning it. Returns 0 or a store error. */
 int store_table_count(struct store_txn *txn, enum store_table table, uint64_t *count);
-/* Removes all records; quick, but for those with long keys. Notes nothing. */
+/* Removes all records from a table other than STORE_META, without noting any change for waiters.
+ * Only records with long keys have to be deleted one by one. Returns 0 or a store error. */
 int store_table_clear(struct store_txn *txn, enum store_table table);
 
-/* All records whose key starts with `prefix`, in byte order. In a write transaction, any write to
- * the table ends the scan's validity: collect first, then write (or restart with store_scan_from).
- */
+/* An iterator over the records whose key starts with `prefix`, in byte order. Any write to the
+ * table invalidates the scan. To modify records, collect them first, or restart with
+ * store_scan_from after writing. */
 struct store_scan {
     struct store_txn *txn;
     enum store_table table;
     void *cursor;
-    struct slice prefix; /* borrowed until store_scan_end */
-    /* The store's. */
-    struct buffer key;     /* holds a long key while it is visited */
-    struct buffer folders; /* ids (u64) of the folders that the scan is in, outermost first */
-    size_t floor;          /* the scan is over when it would leave this many folders */
-    void *cursor_long;     /* moves in the folders; NULL: not needed so far */
+    struct slice prefix; /* Borrowed until store_scan_end. */
+    /* Private to the store. */
+    struct buffer key; /* The current key, if it is a long key. */
+    /* IDs (u64) of the folders that the scan has entered, outermost first. */
+    struct buffer folders;
+    /* Number of folders that the prefix passes through. The scan never leaves them. */
+    size_t floor;
+    void *cursor_long; /* Cursor for the `folders` database; NULL until it is needed. */
     int position;
 };
+/* Begins a scan of the keys that start with `prefix`, which is borrowed until store_scan_end. On
+ * success, the caller must call store_scan_end. Returns 0 or a store error. */
 int store_scan_begin(struct store_scan *scan, struct store_txn *txn, enum store_table table,
                      struct slice prefix);
-/* As store_scan_begin, but starting at the first key >= `from` (which starts with `prefix`;
- * borrowed for the call). */
+/* Like store_scan_begin, but starts at the first key >= `from`. `from` must start with `prefix`,
+ * and is borrowed only for the call. */
 int store_scan_from(struct store_scan *scan, struct store_txn *txn, enum store_table table,
                     struct slice prefix, struct slice from);
-/* STORE_ENOTFOUND at the end. */
+/* Reads the next record, or returns STORE_ENOTFOUND at the end. `*value` borrows from the
+ * transaction. `*key` is valid only until the scan advances or ends. */
 int store_scan_next(struct store_scan *scan, struct slice *key, struct slice *value);
+/* Ends a scan and frees its resources. Safe to call twice. */
 void store_scan_end(struct store_scan *scan);
 
-/* Calls `visit` with every record whose key starts with `prefix`, in byte order, until it returns
- * other than 0, which is passed on. It may write to the table, too: keys and values are copied
- * before they are visited, some hundreds at a time, so this is for tables whose values are small.
- * Records that it writes behind the one it visits may be visited or not. */
+/* The callback of store_visit. `key` and `value` are valid only during the call. A nonzero result
+ * stops the iteration. */
 typedef int (*store_visit_each)(struct store_txn *txn, struct slice key, struct slice value,
                                 void *context);
+/* Calls `visit` for every record whose key starts with `prefix`, in byte order. Returns 0, a store
+ * error, or the first nonzero result of `visit`.
+ *
+ * The callback may write to the table, because records are copied in batches of a few hundred
+ * before they are visited. Use this function only for tables with small values. Records that the
+ * callback writes after the current key may or may not be visited. */
 int store_visit(struct store_txn *txn, enum store_table table, struct slice prefix,
                 store_visit_each visit, void *context);
 
-/* What the log has been applied up to; part of every write transaction. */
+/* Gets the term and index of the last Raft entry that was applied, or zeros if there is none.
+ * Returns 0 or a store error. */
 int store_applied_get(struct store_txn *txn, uint64_t *term, uint64_t *index);
+/* Records the term and index of the last applied Raft entry. Call it in the transaction that
+ * applies the entry. Returns 0 or a store error. */
 int store_applied_set(struct store_txn *txn, uint64_t term, uint64_t index);
 
-/* Highest Raft index at which `name` (a table's or topic's) changed; 0 if never. */
+/* Gets the Raft index at which the table or topic `name` last changed, or 0 if it never has.
+ * Returns 0 or a store error. */
 int store_index_get(struct store_txn *txn, struct slice name, uint64_t *index);
+/* Records that the table or topic `name` changed at Raft index `index`. Returns 0 or a store
+ * error. */
 int store_index_set(struct store_txn *txn, struct slice name, uint64_t index);
 
-/* Notes (write transactions only) that a waiter on (topic, key) has something new to see. */
+/* Records in a write transaction that (topic, key) has changed, so that its waiters can be woken
+ * after the commit. The key is copied. If memory runs out, the commit fails with STORE_ENOMEM. */
 void store_note(struct store_txn *txn, enum store_topic topic, struct slice key);
-/* Visits what was noted, in order, after commit. */
+/* Returns an iterator over the changes recorded by store_note, in order. It is valid until
+ * store_changes_free. */
 struct reader store_changes_begin(const struct store_txn *txn);
+/* Reads the next recorded change. `*key` is valid until store_changes_free. Returns false at the
+ * end. */
 bool store_changes_next(struct reader *it, enum store_topic *topic, struct slice *key);
+/* Frees the transaction's recorded changes. Safe to call twice. */
 void store_changes_free(struct store_txn *txn);
-/* Returns what was noted so far, as if by a committed transaction, for store_changes_free to end.
- * The open transaction goes on with no notes. */
+/* Moves the changes recorded so far into a placeholder transaction and returns it. The caller reads
+ * it like a committed transaction and frees it with store_changes_free. `txn` stays open, with no
+ * recorded changes. */
 struct store_txn store_changes_take(struct store_txn *txn);
 
-/* Replacing the whole state by another one, which comes record by record: one write transaction,
- * so that every reader sees the old state or the new one, and a crash leaves the old one or
- * (unsynced, as after any commit) the new one. Readers keep the old state until they renew or end;
- * its pages are in use until then, so the file may grow to both states' size: bytes_max is not
- * applied, only the disk's space is. Begin, puts and commit are of one thread, any one, as long as
- * nobody else writes meanwhile: asserted. Memory: LMDB keeps what was written and not yet
- * committed, at most 512 MiB of it. */
+/* Replaces the whole state, record by record, in one write transaction. Readers see either the old
+ * state or the new one, and a crash leaves one of the two. Like any commit, the load is not synced.
+ *
+ * Readers keep the old state's pages in use until they renew or end their transactions, so the file
+ * may have to hold both states. A load is therefore limited by disk space rather than by bytes_max.
+ * LMDB keeps up to 512 MiB of uncommitted data in memory.
+ *
+ * Any thread may run a load, but all its calls must come from that thread, and no other write
+ * transaction may be open. */
 struct store_load {
     struct store_txn txn;
-    /* The store's. */
-    enum store_table table; /* of the last record */
-    struct buffer key;      /* the last record's */
-    bool any;               /* there was one */
+    /* Private to the store. */
+    enum store_table table; /* The table of the previous record. */
+    struct buffer key;      /* The key of the previous record. */
+    bool any;               /* True once a record has been put. */
 };
-/* STORE_ENOMEM, STORE_EIO, STORE_EFULL. */
+/* Begins a load with all tables empty. On success, end it with store_load_commit or
+ * store_load_abort. Returns 0, STORE_ENOMEM, STORE_EIO or STORE_EFULL. */
 int store_load_begin(struct store *store, struct store_load *load);
-/* Tables but STORE_META, in their order, keys in byte order, each once: STORE_ECORRUPT otherwise.
- * Borrows key and value. On any failure the load can only be aborted. */
+/* Adds a record, copying the key and value. Records must arrive in table order and then in strictly
+ * ascending key order, and must not belong to STORE_META. Otherwise the result is STORE_ECORRUPT.
+ * After any failure the load can only be aborted. */
 int store_load_put(struct store_load *load, enum store_table table, struct slice key,
                    struct slice value);
-/* The state is now what was put, applied up to (term, index). Ends the load in any case; on failure
- * nothing has changed. */
+/* Makes the loaded records the new state, applied up to (term, index). Always ends the load. On
+ * failure, returns a store error and keeps the old state. */
 int store_load_commit(struct store_load *load, uint64_t term, uint64_t index);
+/* Ends a load and keeps the old state. */
 void store_load_abort(struct store_load *load);
 
-/* A checksum over all tables but STORE_META's bookkeeping, in key order: equal states give equal
- * sums, on every server. For tests and operators. */
+/* Computes a checksum of all tables except STORE_META, for tests and operators. Equal states have
+ * equal checksums on every server. Returns 0 or a store error. */
 int store_checksum(struct store_txn *txn, uint64_t *checksum);
 
 #endif

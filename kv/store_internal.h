@@ -1,8 +1,8 @@
 #ifndef KV_STORE_INTERNAL_H
 #define KV_STORE_INTERNAL_H
 
-/* What the store's files share: store.c opens it and runs transactions, store_record.c reads and
- * writes single records, store_scan.c goes through many. */
+/* Declarations shared by the store's source files. store.c opens the store and runs transactions,
+ * store_record.c reads and writes single records, and store_scan.c iterates over records. */
 
 #include <assert.h>
 #include <lmdb.h>
@@ -11,21 +11,26 @@
 
 #include "kv/store.h"
 
-/* How records lie in LMDB.
+/* Layout of records in LMDB.
  *
- * A short key is a record of its table: one byte STORE_KEY_TAG (so that LMDB's key is never empty),
- * then the key. A long key is cut into pieces of STORE_KEY_INLINE_BYTES. The first piece leads, as
- * a record of the table whose value is a folder's id (u64), to that folder; records in folders are
- * in the table `folders`, keyed by the folder's id (u64, big-endian) and the next piece, and lead
- * on, until less than a whole piece is left: that record has the value. So a full piece is always a
- * way on, anything shorter always a value, and LMDB's order of keys is byte order on every level.
- * A folder lives as long as there is something in it. */
+ * A short key is stored directly in its table, prefixed with the byte STORE_KEY_TAG so that the
+ * LMDB key is never empty.
+ *
+ * A long key is split into chunks of STORE_KEY_INLINE_BYTES (`piece` in the code). The first chunk
+ * is a record in the table, and its value is the ID (u64) of a folder. The records of all folders
+ * are stored in the `folders` database, keyed by the folder ID (u64, big-endian) and the next
+ * chunk. Each full chunk points to a further folder. The final chunk is shorter, possibly empty,
+ * and holds the value.
+ *
+ * The size of a chunk thus tells a folder pointer from a value, and LMDB's key order is byte order
+ * on every level. A folder exists as long as it has records. */
 
 enum {
     STORE_FOLDER_ID_BYTES = 8,
+    /* Size of the longest key that is passed to LMDB: a folder ID and a full chunk. */
     STORE_LMDB_KEY_BYTES_MAX = STORE_FOLDER_ID_BYTES + STORE_KEY_INLINE_BYTES,
     STORE_DBI_COUNT = STORE_TABLE_COUNT + 1,
-    STORE_FOLDERS = STORE_TABLE_COUNT, /* position of the folders' table among the dbis */
+    STORE_FOLDERS = STORE_TABLE_COUNT, /* Index of the `folders` database in store.dbis. */
     STORE_KEY_TAG = 'k',
 };
 
@@ -34,31 +39,31 @@ static_assert(STORE_LMDB_KEY_BYTES_MAX <= 511, "LMDB takes keys of at most 511 b
 struct store {
     MDB_env *env;
     MDB_dbi dbis[STORE_DBI_COUNT];
-    int dir_fd; /* locked: one process at a time */
+    int dir_fd; /* Locked with flock, so that only one process uses the store. */
     char *dir;
-    bool in_memory; /* its files have no names: nobody opens it again */
+    bool in_memory; /* The files have been unlinked, so the store cannot be reopened. */
     size_t limit_bytes;
     size_t page_bytes;
-    uint64_t allocated_bytes; /* of data.mdb, from its start: see store_allocate_ahead */
-    bool suspect;             /* an I/O error was seen: never mark this file clean */
-    /* A write transaction is open. Atomic, so that the assertion on it holds between threads: the
-     * loop's, and the one that loads a state. */
+    uint64_t allocated_bytes; /* Disk space allocated for data.mdb; see store_allocate_ahead. */
+    bool suspect;             /* An I/O error occurred, so the file must never be marked clean. */
+    /* True while a write transaction is open. It is atomic because both the event loop and the
+     * thread that loads a snapshot assert on it. */
     atomic_bool write_active;
-    /* store_before_read: set before other threads know the store. */
+    /* Set by store_before_read, before any other thread uses the store. */
     int (*before_read)(void *context);
     void *context;
     pthread_t owner_thread;
 };
 
-/* A read transaction's cursors between scans, so that scanning allocates nothing. */
+/* The cursors that a read transaction caches between scans, so that a scan does not allocate. */
 struct store_cursors {
     MDB_cursor *at[STORE_DBI_COUNT];
 };
 
-/* A level of the key space: a table, or a folder of long keys. */
+/* A level of the key space: either a table or a folder of long keys. */
 struct store_level {
     MDB_dbi dbi;
-    unsigned table; /* its position among the dbis */
+    unsigned table; /* Index in store.dbis. */
     bool folder;
     uint64_t id;
 };
@@ -68,40 +73,44 @@ struct store_key {
     size_t size;
 };
 
-/* Turns LMDB's code into ours; 0 only for 0. Keeps the transaction's first real failure: LMDB
- * itself only says MDB_BAD_TXN afterwards. */
+/* Converts an LMDB error code to a store_error. Also records the transaction's first real failure,
+ * because LMDB reports only MDB_BAD_TXN for later calls. */
 int store_txn_error(struct store_txn *txn, int rc);
-/* Pages that hold data, as `mdb_txn` sees them; LMDB counts them as it goes. */
+/* Returns the total size of the pages that hold data, as seen by `mdb_txn`. This is cheap, because
+ * LMDB maintains the page counts. */
 uint64_t store_used_bytes(const struct store *store, MDB_txn *mdb_txn);
 
-/* Closes one of txn->places, if it is open. */
+/* Closes the cached cursor txn->places[table], if it is open. */
 void store_place_close(struct store_txn *txn, size_t table);
 
-/* Writes the format's number into STORE_META; LMDB's code. */
+/* Writes the format version to STORE_META. Returns an LMDB error code. */
 int store_format_put(const struct store *store, MDB_txn *mdb_txn);
-/* Puts a record whose key comes after all others of its table. */
+/* Stores a record whose key sorts after all other keys of its table. */
 int store_append(struct store_txn *txn, enum store_table table, struct slice key,
                  struct slice value);
 
 struct store_level store_level_table(const struct store *store, enum store_table table);
 struct store_level store_level_folder(const struct store *store, uint64_t id);
-/* LMDB's key for a piece of at most STORE_KEY_INLINE_BYTES; valid as long as `key`. */
+/* Builds the LMDB key for a chunk of at most STORE_KEY_INLINE_BYTES. The result points into
+ * `key`. */
 MDB_val store_key_compose(struct store_key *key, const struct store_level *level,
                           struct slice piece);
-/* Whether LMDB's key belongs to the level; then *piece is what comes after its head. */
+/* Returns true if the LMDB key belongs to `level`, and then sets *piece to the part after the tag
+ * or folder ID. */
 bool store_key_split(const struct store_level *level, const MDB_val *mdb_key, struct slice *piece);
-/* A little-endian u64 that is the whole of a record. */
+/* Decodes a value that consists of one little-endian u64. Returns 0 or STORE_ECORRUPT. */
 int store_number_decode(struct slice value, uint64_t *number);
-/* The folder that a full piece leads to. */
+/* Looks up the folder that the full chunk `piece` points to. */
 int store_level_enter(struct store_txn *txn, const struct store_level *level, struct slice piece,
                       struct store_level *folder);
 
-/* A key of STORE_KEY_INLINE_BYTES and more: its first full piece, and what comes after that. */
+/* Returns the first chunk of a key that has at least STORE_KEY_INLINE_BYTES. */
 static inline struct slice store_piece(struct slice rest)
 {
     return slice_from(rest.data, STORE_KEY_INLINE_BYTES);
 }
 
+/* Returns the part of a long key that follows its first chunk. */
 static inline struct slice store_rest(struct slice rest)
 {
     return slice_from(rest.data + STORE_KEY_INLINE_BYTES, rest.size - STORE_KEY_INLINE_BYTES);

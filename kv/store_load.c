@@ -1,5 +1,5 @@
-/* Replacing the whole state: everything is dropped and what comes is appended, in one transaction.
- */
+/* Replaces the whole state in one transaction, by emptying all tables and appending the new
+ * records. */
 
 #include "kv/store_internal.h"
 
@@ -10,7 +10,7 @@ int store_load_begin(struct store *store, struct store_load *load)
     if (rc != 0) {
         return rc;
     }
-    /* The pages are free for the next transaction, not for this one: readers still see them. */
+    /* This transaction cannot reuse the dropped pages, because readers still see them. */
     for (size_t i = 0; rc == 0 && i < STORE_DBI_COUNT; i++) {
         rc = store_txn_error(&load->txn, mdb_drop(load->txn.mdb_txn, store->dbis[i], 0));
     }

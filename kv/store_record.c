@@ -1,8 +1,11 @@
+/* Reading, writing and deleting single records, and enforcing the store's size limit.
+ * store_internal.h explains how long keys are split into folders. */
+
 #include "kv/store_internal.h"
 
 #include <stdlib.h>
 
-/* What LMDB adds to a record: node header, pointer, alignment. */
+/* LMDB's overhead per record: node header, pointer and alignment. */
 enum { STORE_LMDB_RECORD_BYTES = 16 };
 
 /* --- records --- */
@@ -19,7 +22,7 @@ struct store_level store_level_folder(const struct store *store, uint64_t id)
         .dbi = store->dbis[STORE_FOLDERS], .table = STORE_FOLDERS, .folder = true, .id = id};
 }
 
-/* Bytes before the piece in LMDB's key. */
+/* Returns the size of the header (tag or folder ID) that precedes the chunk in an LMDB key. */
 static size_t store_level_head_bytes(const struct store_level *level)
 {
     return level->folder ? STORE_FOLDER_ID_BYTES : 1;
@@ -78,8 +81,10 @@ static void store_number_encode(uint64_t number, char out[sizeof(uint64_t)])
     }
 }
 
-/* A write mostly replaces the record that it has just read. A cursor that stays there spares LMDB
- * the second descent of the tree. LMDB frees it with the transaction. Returns LMDB's code. */
+/* Returns the transaction's cached cursor for the level's table, opening it if necessary. Most
+ * writes replace the record that was just read, and a cursor that stays on that record saves a
+ * second descent of the tree. LMDB frees the cursor with the transaction. The result is an LMDB
+ * error code. */
 static int store_place(struct store_txn *txn, const struct store_level *level, MDB_cursor **cursor)
 {
     *cursor = txn->places[level->table];
@@ -95,8 +100,8 @@ void store_place_close(struct store_txn *txn, size_t table)
     txn->places[table] = NULL;
 }
 
-/* LMDB does not tell how many pages a transaction has changed. A record that lies far from the one
- * before is on another page. */
+/* Estimates the number of KV pages that the transaction has changed, which LMDB does not report. A
+ * record that is more than half a page from the previous one counts as a new page. */
 static void store_count_page(struct store_txn *txn, MDB_cursor *cursor)
 {
     MDB_val key;
@@ -160,7 +165,7 @@ static int store_level_delete(struct store_txn *txn, const struct store_level *l
     struct store_key key;
     MDB_val mdb_key = store_key_compose(&key, level, piece);
 
-    store_place_close(txn, level->table); /* Its page may go. */
+    store_place_close(txn, level->table); /* The delete may free the page that the cursor is on. */
     return store_txn_error(txn, mdb_del(txn->mdb_txn, level->dbi, &mdb_key, NULL));
 }
 
@@ -198,7 +203,7 @@ int store_get(struct store_txn *txn, enum store_table table, struct slice key, s
 
 /* --- writing long keys --- */
 
-/* A number of the store's own in STORE_META; 0 when missing. */
+/* Reads one of the store's internal counters from STORE_META. A missing counter reads as 0. */
 static int store_meta_number_get(struct store_txn *txn, struct slice name, uint64_t *number)
 {
     const struct store_level meta = store_level_table(txn->store, STORE_META);
@@ -221,8 +226,9 @@ static int store_meta_number_set(struct store_txn *txn, struct slice name, uint6
     return store_level_put(txn, &meta, name, slice_from(value, sizeof(value)));
 }
 
-/* Long keys of a table, less the records of the table itself that lead to folders: what LMDB's own
- * count lacks. Wraps around, as the sum does back. */
+/* Returns the name of a table's surplus counter, which corrects LMDB's record count for long keys.
+ * The surplus is the number of long keys minus the number of folder pointers in the table itself.
+ * It is unsigned and may wrap around, which cancels out when it is added to the count. */
 static struct slice store_surplus_name(enum store_table table, char out[2])
 {
     out[0] = '#';
@@ -243,7 +249,7 @@ static int store_surplus_add(struct store_txn *txn, enum store_table table, int6
     return rc != 0 ? rc : store_meta_number_set(txn, name, surplus + (uint64_t)change);
 }
 
-/* Makes a new folder and lets the piece lead to it. */
+/* Allocates a new folder ID and stores a pointer to that folder under `piece`. */
 static int store_folder_make(struct store_txn *txn, const struct store_level *level,
                              struct slice piece, struct store_level *folder)
 {
@@ -324,8 +330,8 @@ static int store_folder_is_empty(struct store_txn *txn, const struct store_level
     return store_txn_error(txn, rc);
 }
 
-/* Removes the last `levels` that nothing is left in, innermost first. `path` has the level above
- * each folder. */
+/* Removes the empty folders along the path of a deleted key, innermost first. path[0] is the table,
+ * and path[depth] is the innermost folder. */
 static int store_folders_prune(struct store_txn *txn, const struct store_level *path, size_t depth,
                                struct slice key, int64_t *surplus)
 {
@@ -377,25 +383,27 @@ static int store_delete_long(struct store_txn *txn, enum store_table table, stru
 
 /* --- writing --- */
 
-/* What must go through even when the store is full: without it nothing could be deleted. */
+/* Returns true for tables that accept writes even when the store is full, because deleting data
+ * requires writing to them. */
 static bool store_table_is_bookkeeping(enum store_table table)
 {
     return table == STORE_META || table == STORE_INDEX || table == STORE_TOMBSTONE ||
            table == STORE_LOCK_DELAY || table == STORE_JOURNAL;
 }
 
-/* An upper estimate of the space that a new record takes. */
+/* Returns an upper estimate of the space that a new record takes. */
 static uint64_t store_record_bytes(const struct store *store, struct slice key, struct slice value)
 {
     uint64_t bytes = (uint64_t)key.size + value.size + STORE_LMDB_RECORD_BYTES;
 
     if (bytes > store->page_bytes / 4) {
-        bytes += store->page_bytes; /* pages of its own */
+        bytes += store->page_bytes; /* A large record needs overflow pages. */
     }
     return bytes;
 }
 
-/* Whether the put may be done. Past the limit only bookkeeping may grow. */
+/* Checks a put against the size limit, and returns STORE_EFULL if it must be refused. Above the
+ * limit, only bookkeeping tables may grow. */
 static int store_put_fits(struct store_txn *txn, enum store_table table, struct slice key,
                           struct slice value)
 {
@@ -404,7 +412,8 @@ static int store_put_fits(struct store_txn *txn, enum store_table table, struct 
     struct slice previous;
 
     if (txn->used_bytes + record_bytes > store->limit_bytes) {
-        /* The estimate counts replaced records twice: now that it matters, look. */
+        /* The running estimate counts replaced records twice, so get the exact figure before
+         * refusing the put. */
         txn->used_bytes = store_used_bytes(store, txn->mdb_txn);
     }
     if (txn->used_bytes + record_bytes > store->limit_bytes && !store_table_is_bookkeeping(table)) {
@@ -445,7 +454,8 @@ int store_append(struct store_txn *txn, enum store_table table, struct slice key
     if (key.size >= STORE_KEY_INLINE_BYTES) {
         return store_put_long(txn, table, key, value);
     }
-    /* Long keys' leading records lie between short ones, in the same order: this one comes last. */
+    /* Folder pointers sort in the same order as their long keys, so this short key also sorts after
+     * them and can be appended. */
     const struct store_level level = store_level_table(txn->store, table);
     return store_level_put_flags(txn, &level, key, value, MDB_APPEND);
 }
@@ -479,7 +489,8 @@ int store_table_count(struct store_txn *txn, enum store_table table, uint64_t *c
     return rc;
 }
 
-/* Long keys lie in folders that all tables share, so these go one by one. They are few. */
+/* Deletes a table's long keys one by one, because their folders are stored in a database that all
+ * tables share. Long keys are rare. */
 static int store_table_clear_long(struct store_txn *txn, enum store_table table)
 {
     struct buffer key = {0};
@@ -522,7 +533,7 @@ int store_table_clear(struct store_txn *txn, enum store_table table)
                : store_txn_error(txn, mdb_drop(txn->mdb_txn, txn->store->dbis[table], 0));
 }
 
-/* --- what is kept beside the tables --- */
+/* --- applied position and indexes --- */
 
 int store_applied_get(struct store_txn *txn, uint64_t *term, uint64_t *index)
 {

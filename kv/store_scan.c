@@ -1,13 +1,16 @@
+/* Scans over the store's tables in key order, and store_visit and store_checksum, which are built
+ * on them. store_internal.h explains how long keys are split into folders. */
+
 #include "kv/store_internal.h"
 
 enum {
-    STORE_SCAN_FRESH,     /* the cursor is at a record that was not visited yet */
-    STORE_SCAN_VISITED,   /* the cursor is at the last one that was */
-    STORE_SCAN_EXHAUSTED, /* nothing is left in this level */
+    STORE_SCAN_FRESH,     /* The cursor is at a record that has not been visited yet. */
+    STORE_SCAN_VISITED,   /* The cursor is at the record that was visited last. */
+    STORE_SCAN_EXHAUSTED, /* The current level has no more records. */
     STORE_SCAN_OVER,
 };
 
-enum { STORE_VISIT_COUNT = 256 }; /* records copied at a time */
+enum { STORE_VISIT_COUNT = 256 }; /* Number of records that store_visit copies at a time. */
 
 static int store_cursor_open(struct store_txn *txn, size_t dbi_index, void **out)
 {
@@ -47,7 +50,7 @@ static size_t store_scan_depth(const struct store_scan *scan)
     return scan->folders.size / sizeof(uint64_t);
 }
 
-/* The level that the scan is in, or an outer one of those that it came through. */
+/* Returns the level at `depth` on the scan's current path. Depth 0 is the table itself. */
 static struct store_level store_scan_level(const struct store_scan *scan, size_t depth)
 {
     uint64_t id;
@@ -94,7 +97,8 @@ static int store_scan_seek(struct store_scan *scan, struct slice piece, MDB_val 
     return store_txn_error(scan->txn, rc);
 }
 
-/* Goes into the folders that the prefix itself leads through; the scan never leaves them. */
+/* Descends into the folders that a long prefix passes through. The scan never leaves these
+ * folders. */
 static int store_scan_enter_prefix(struct store_scan *scan)
 {
     struct slice rest = scan->prefix;
@@ -119,7 +123,8 @@ static int store_scan_enter_prefix(struct store_scan *scan)
     return STORE_OK;
 }
 
-/* Moves to the first key at or after the one whose rest, from the present level on, this is. */
+/* Moves to the first key at or after a target key. `rest` is the part of the target key that
+ * remains at the current level. */
 static int store_scan_seek_rest(struct store_scan *scan, struct slice rest)
 {
     MDB_val mdb_key;
@@ -135,7 +140,7 @@ static int store_scan_seek_rest(struct store_scan *scan, struct slice rest)
         rc = store_scan_seek(scan, wanted, &mdb_key, &mdb_value);
         if (rc != 0 || scan->position == STORE_SCAN_EXHAUSTED ||
             !store_key_split(&level, &mdb_key, &piece) || !slice_equal(piece, wanted)) {
-            return rc; /* Whatever it is at comes after the key as a whole. */
+            return rc; /* The cursor is already past the target key. */
         }
         rc = store_number_decode(slice_from(mdb_value.mv_data, mdb_value.mv_size), &id);
         if (rc == 0) {
@@ -178,7 +183,7 @@ int store_scan_begin(struct store_scan *scan, struct store_txn *txn, enum store_
     return store_scan_from(scan, txn, table, prefix, prefix);
 }
 
-/* Leaves the innermost folder, for the record after the one that led to it. */
+/* Leaves the innermost folder, so that the scan continues after the record that points to it. */
 static int store_scan_leave(struct store_scan *scan)
 {
     const size_t depth = store_scan_depth(scan);
@@ -191,10 +196,11 @@ static int store_scan_leave(struct store_scan *scan)
     scan->position = STORE_SCAN_VISITED;
     scan->key.size = (depth - 1) * STORE_KEY_INLINE_BYTES;
     if (depth == 1) {
-        return STORE_OK; /* The table's own cursor never moved. */
+        return STORE_OK; /* The table's cursor is still at the record that points to the folder. */
     }
 
-    /* The bytes cut off above are still there: the piece that leads to the folder. */
+    /* The chunk that points to the folder was just cut from scan->key, but its bytes are still in
+     * the buffer. */
     const struct slice piece = slice_from(scan->key.data + scan->key.size, STORE_KEY_INLINE_BYTES);
     const struct store_level level = store_scan_level(scan, depth - 1);
     struct store_key key;
@@ -205,7 +211,8 @@ static int store_scan_leave(struct store_scan *scan)
     return rc == MDB_NOTFOUND ? STORE_ECORRUPT : store_txn_error(scan->txn, rc);
 }
 
-/* Whether the piece is still below the prefix. Only in the floor's level can it be past it. */
+/* Returns true if `piece` still matches the scan's prefix. Levels deeper than scan->floor always
+ * match. */
 static bool store_scan_within(const struct store_scan *scan, size_t depth, struct slice piece)
 {
     const size_t entered_bytes = scan->floor * STORE_KEY_INLINE_BYTES;
@@ -217,7 +224,8 @@ static bool store_scan_within(const struct store_scan *scan, size_t depth, struc
         piece, slice_from(scan->prefix.data + entered_bytes, scan->prefix.size - entered_bytes));
 }
 
-/* The next record of the innermost level, a leading one too. STORE_ENOTFOUND: no more in it. */
+/* Reads the next record of the innermost level, which may be a pointer to a folder. Returns
+ * STORE_ENOTFOUND at the end of the level. */
 static int store_scan_step(struct store_scan *scan, size_t depth, struct slice *piece,
                            struct slice *value)
 {
@@ -255,7 +263,7 @@ int store_scan_next(struct store_scan *scan, struct slice *key, struct slice *va
         MDB_val mdb_value;
         uint64_t id;
 
-        scan->key.size = depth * STORE_KEY_INLINE_BYTES; /* Without the last one's rest. */
+        scan->key.size = depth * STORE_KEY_INLINE_BYTES; /* Drop the previous key's tail. */
         int rc = store_scan_step(scan, depth, &piece, &found);
         if (rc == STORE_ENOTFOUND) {
             rc = store_scan_leave(scan);
@@ -299,8 +307,8 @@ void store_scan_end(struct store_scan *scan)
 
 /* --- visits --- */
 
-/* Copies the next records, from the key in `from` on; leaves in `from` where to go on, *more false
- * at the end. */
+/* Copies the next batch of records into `batch`, starting at the key in `from`. Updates `from` for
+ * the next call, and sets *more to false at the end of the scan. */
 static int store_visit_copy(struct store_txn *txn, enum store_table table, struct slice prefix,
                             struct buffer *from, struct buffer *batch, bool *more)
 {
@@ -321,7 +329,7 @@ static int store_visit_copy(struct store_txn *txn, enum store_table table, struc
     }
     *more = rc == 0;
     if (rc == 0) {
-        /* The key that comes next: this one and a zero byte. */
+        /* The smallest key after this one is the same key with a zero byte appended. */
         buffer_clear(from);
         buffer_append_slice(from, key);
         buffer_append_char(from, '\0');
@@ -362,7 +370,8 @@ int store_visit(struct store_txn *txn, enum store_table table, struct slice pref
 
 static uint64_t store_checksum_word(uint64_t sum, uint64_t word)
 {
-    /* An odd multiplier spreads each word upwards, the shift brings it down again. */
+    /* The odd multiplier mixes each word into the high bits, and the shift mixes those back into
+     * the low bits. */
     sum = (sum ^ word) * UINT64_C(0x9e3779b97f4a7c15);
     return sum ^ sum >> 29;
 }

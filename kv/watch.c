@@ -4,24 +4,27 @@
 #include <stdint.h>
 #include <stdlib.h>
 
-/* A slot is one thing that is waited for: a topic's key, or a topic's prefix of keys. Slots live in
- * one hash table as long as somebody waits there. A changed key is looked up as a key once, and as
- * a prefix once for each length of prefix that is waited for.
+/* The wait table for blocking queries.
  *
- * Waking moves all waiters concerned into one list first, and calls them then. What a callback adds
- * goes to the table, not into that list, so nobody is called twice; what it removes is taken out of
- * either, so it may remove anybody. */
+ * A slot holds all waiters for one key, or one key prefix, of a topic. A slot stays in the hash
+ * table as long as it has waiters. A changed key is looked up once as a key, and once as a prefix
+ * for each prefix length that has waiters.
+ *
+ * A wake-up first moves all affected waiters to the `waking` list and then calls them. A waiter
+ * that a callback adds goes into the table instead of that list, so no waiter is called twice.
+ * Removal works on both the table and the list, so a callback may remove any waiter. */
 
-enum { WATCH_BUCKETS_MIN = 64 }; /* a power of two */
+enum { WATCH_BUCKETS_MIN = 64 }; /* Must be a power of two. */
 
-/* A ring of waiters, oldest first. */
+/* A circular list of waiters, oldest first. */
 struct watch_list {
     struct watch *first;
 };
 
 struct watch_slot {
-    struct watch_list list;  /* must come first: a waiter's `slot` points at it; never empty */
-    struct watch_slot *next; /* of the bucket */
+    /* Never empty. Must be the first member, because a waiter's `slot` points at it. */
+    struct watch_list list;
+    struct watch_slot *next; /* The next slot in the same bucket. */
     uint64_t hash;
     enum store_topic topic;
     bool prefix;
@@ -29,13 +32,13 @@ struct watch_slot {
     char key[];
 };
 
-/* A length that prefixes of a topic have, and how many slots are of it. */
+/* A prefix length, and the number of a topic's slots whose prefix has that length. */
 struct watch_length {
     size_t size;
     size_t slot_count;
 };
 
-/* The lengths of one topic's prefixes, ascending. */
+/* The prefix lengths in use for one topic, in ascending order. */
 struct watch_lengths {
     struct watch_length *items;
     size_t count;
@@ -46,12 +49,12 @@ struct watch_table {
     struct watch_slot **buckets;
     size_t bucket_count;
     size_t slot_count;
-    size_t watch_count; /* those about to be called included */
+    size_t watch_count; /* Includes the waiters in `waking`. */
     struct watch_lengths lengths[STORE_TOPIC_COUNT];
-    struct watch_list waking; /* taken out of their slots, not called yet */
+    struct watch_list waking; /* Waiters that have been woken but not yet called. */
 };
 
-/* --- rings --- */
+/* --- waiter lists --- */
 
 static void watch_list_append(struct watch_list *list, struct watch *watch)
 {
@@ -89,8 +92,8 @@ static void watch_list_remove(struct watch_list *list, struct watch *watch)
 
 /* --- hashes --- */
 
-/* Starts from the table's address, which differs from run to run: nobody outside can choose keys
- * that all meet in one bucket. (FNV-1a.) */
+/* Starts an FNV-1a hash. The seed is the table's address, which differs from run to run, so a
+ * client cannot choose keys that all fall into one bucket. */
 static uint64_t watch_hash_begin(const struct watch_table *table)
 {
     return UINT64_C(0xcbf29ce484222325) ^ (uint64_t)(uintptr_t)table;
@@ -110,7 +113,7 @@ static uint64_t watch_hash_end(uint64_t hash, enum store_topic topic, bool prefi
     return hash ^ hash >> 32;
 }
 
-/* --- the lengths of prefixes --- */
+/* --- prefix lengths --- */
 
 static size_t watch_lengths_position(const struct watch_lengths *lengths, size_t size)
 {
@@ -168,7 +171,8 @@ static void watch_lengths_remove(struct watch_lengths *lengths, size_t size)
 
 /* --- slots --- */
 
-/* The link that points at the slot, or at NULL where it would go. */
+/* Returns the link that points to the matching slot, or the NULL link at the end of the bucket if
+ * there is no such slot. */
 static struct watch_slot **watch_slot_find(struct watch_table *table, uint64_t hash,
                                            enum store_topic topic, bool prefix, struct slice key)
 {
@@ -185,7 +189,8 @@ static struct watch_slot **watch_slot_find(struct watch_table *table, uint64_t h
     return link;
 }
 
-/* Twice as many buckets. Without memory the chains get longer, no more. */
+/* Doubles the number of buckets. If the allocation fails, the table still works, with longer
+ * chains. */
 static void watch_table_grow(struct watch_table *table)
 {
     const size_t bucket_count = table->bucket_count * 2;
@@ -253,7 +258,7 @@ static void watch_slot_free(struct watch_table *table, struct watch_slot *slot)
     free(slot);
 }
 
-/* --- life --- */
+/* --- creating and freeing --- */
 
 int watch_table_new(struct watch_table **out)
 {
@@ -342,7 +347,7 @@ void watch_remove(struct watch_table *table, struct watch *watch)
 
 /* --- waking --- */
 
-/* Moves a slot's waiters to those to be called; the slot goes. */
+/* Moves a slot's waiters to the `waking` list and frees the slot. */
 static void watch_slot_wake(struct watch_table *table, struct watch_slot *slot)
 {
     while (slot->list.first != NULL) {
@@ -371,13 +376,15 @@ static void watch_table_wake_key(struct watch_table *table, enum store_topic top
     size_t hashed = 0;
     size_t i = 0;
 
-    /* Ascending, so that each byte of the key is hashed once for all of them. */
+    /* The prefix lengths are in ascending order, so the hash can be extended from one prefix to the
+     * next. */
     while (i < lengths->count && lengths->items[i].size <= key.size) {
         const size_t size = lengths->items[i].size;
         hash = watch_hash_bytes(hash, key.data + hashed, size - hashed);
         hashed = size;
         watch_table_wake_slot(table, hash, topic, true, slice_from(key.data, size));
-        /* If that was the last slot of this length, the next one has moved here. */
+        /* Waking the last slot of a length removes that length from the array. In that case index i
+         * already refers to the next length. */
         if (i < lengths->count && lengths->items[i].size == size) {
             i++;
         }

@@ -1,9 +1,9 @@
 #ifndef KV_WATCH_H
 #define KV_WATCH_H
 
-/* Who waits for what: blocking queries park here and are woken by the commits that touch what they
- * asked for, exactly those. A waiter is an intrusive struct of the caller; no allocation per wait
- * beyond a hash slot. Not thread-safe: the loop's alone. */
+/* The table in which blocking queries wait. A commit wakes exactly the waiters whose key or prefix
+ * it changed. The caller embeds the waiter in its own struct, so a wait allocates at most one hash
+ * slot. The table is not thread-safe; use it only from the event loop. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -13,34 +13,40 @@
 
 struct watch_table;
 
-/* Zeroed but for on_wake to begin with; in place while it waits. */
+/* A waiter. Initialize it to zero and set on_wake. It must not move in memory while it waits. */
 struct watch {
-    /* Called once per wake-up, from watch_table_wake, after the waiter was removed from the table.
-     * It may add itself again (it is not called again in the same wake) and may remove any other
-     * waiter. */
+    /* Called once per wake-up, after the waiter has been removed from the table. The callback may
+     * remove any other waiter. It may also add this waiter again, which does not cause a second
+     * call in the same wake-up. */
     void (*on_wake)(struct watch *watch);
-    /* The table's. */
+    /* Private to the table. */
     struct watch *next, *previous;
-    void *slot; /* NULL: not waiting */
+    void *slot; /* NULL if the waiter is not waiting. */
 };
 
-int watch_table_new(struct watch_table **out);    /* STORE_ENOMEM */
-void watch_table_free(struct watch_table *table); /* no waiter may be left */
+/* Creates an empty table, which the caller frees with watch_table_free. Returns 0 or
+ * STORE_ENOMEM. */
+int watch_table_new(struct watch_table **out);
+/* Frees the table. All waiters must have been removed before this call. Accepts NULL. */
+void watch_table_free(struct watch_table *table);
 
-/* Waits for a change of exactly `key` of `topic` (empty key: for topics that are a whole table).
- * Key is copied. */
+/* Makes `watch` wait for a change of exactly `key` in `topic`. Pass an empty key for topics that
+ * cover a whole table. The key is copied, and `watch` must not be waiting already. Returns 0 or
+ * STORE_ENOMEM. */
 int watch_add_key(struct watch_table *table, struct watch *watch, enum store_topic topic,
                   struct slice key);
-/* Waits for any change of a key that starts with `prefix`. */
+/* Like watch_add_key, but waits for a change of any key that starts with `prefix`. */
 int watch_add_prefix(struct watch_table *table, struct watch *watch, enum store_topic topic,
                      struct slice prefix);
-/* No effect when not waiting. */
+/* Removes a waiter without calling it. Does nothing if it is not waiting. */
 void watch_remove(struct watch_table *table, struct watch *watch);
 
-/* Wakes the waiters that the committed transaction's notes touch, each once. */
+/* Wakes each waiter that matches a change recorded in `committed` (see store_note). A waiter is
+ * called once even if several changes match. Cannot fail. */
 void watch_table_wake(struct watch_table *table, const struct store_txn *committed);
-/* Wakes everybody (the state was replaced as a whole). */
+/* Wakes every waiter, for use after the whole state has been replaced. Cannot fail. */
 void watch_table_wake_all(struct watch_table *table);
+/* Returns the number of waiters, including those whose callback is about to run. */
 size_t watch_table_count(const struct watch_table *table);
 
 #endif

@@ -1,3 +1,5 @@
+/* Encoding, indexing and evaluation of ACL rules. */
+
 #include "kv/acl/caller.h"
 
 #include <assert.h>
@@ -24,12 +26,14 @@ enum caller_access caller_access_from(struct slice word)
     return access;
 }
 
-/* --- rights --- */
+/* --- permissions --- */
 
-/* All that the policies say of one name. A level of 0: nothing. */
+/* The merged rules for one name. `exact` and `prefix` are access levels, where 0 means that there
+ * is no such rule. */
 struct rights_rule {
     struct slice name;
-    const struct rights_rule *parent; /* the longest other name that this one begins with */
+    /* The rule whose name is the longest proper prefix of this name. */
+    const struct rights_rule *parent;
     uint8_t resource;
     uint8_t exact;
     uint8_t prefix;
@@ -53,7 +57,8 @@ void rights_put_rule(struct buffer *out, enum caller_resource resource, struct s
     buffer_put_string(out, name);
 }
 
-/* Reads rights->bytes, into rights->rules if there are any. Returns how many rules, or -1. */
+/* Parses rights->bytes, and stores the rules in rights->rules unless that is NULL. Returns the
+ * number of rules, or -1 if the bytes are malformed. */
 static int64_t rights_read(struct rights *rights)
 {
     struct reader it = reader_from(rights->bytes);
@@ -87,7 +92,8 @@ static int rule_compare(const void *left, const void *right)
     return a->resource != b->resource ? a->resource - b->resource : slice_compare(a->name, b->name);
 }
 
-/* The first of a rule and its parents that `name` begins with. */
+/* Walks from `rule` through its parents, and returns the first rule whose name is a prefix of
+ * `name`, or NULL. */
 static const struct rights_rule *rule_above(const struct rights_rule *rule, struct slice name)
 {
     while (rule != NULL && !slice_starts_with(name, rule->name)) {
@@ -96,7 +102,7 @@ static const struct rights_rule *rule_above(const struct rights_rule *rule, stru
     return rule;
 }
 
-/* Sorts the rules, merges those of one name, and links each to its parent. */
+/* Sorts the rules, merges rules for the same name, and links each rule to its parent. */
 static void rights_index(struct rights *rights, size_t count)
 {
     struct rights_rule *last = NULL;
@@ -139,7 +145,7 @@ struct rights *rights_new(struct slice bytes)
     return rights;
 }
 
-/* The first rule of the resource that sorts behind `name`. */
+/* Returns the index of the resource's first rule whose name sorts after `name`. */
 static uint32_t rights_behind(const struct rights *rights, enum caller_resource resource,
                               struct slice name)
 {
@@ -158,7 +164,7 @@ static uint32_t rights_behind(const struct rights *rights, enum caller_resource 
     return low;
 }
 
-/* Whether a rule for a name that begins with `prefix` gives less than write. */
+/* Returns true if any rule for a name under `prefix` grants less than write access. */
 static bool rights_limit_tree(const struct rights *rights, enum caller_resource resource,
                               struct slice prefix)
 {
@@ -174,7 +180,7 @@ static bool rights_limit_tree(const struct rights *rights, enum caller_resource 
     return false;
 }
 
-/* --- judging --- */
+/* --- authorization --- */
 
 bool caller_may(const struct caller *caller, enum caller_resource resource, struct slice name,
                 enum caller_access access)
@@ -189,7 +195,8 @@ bool caller_may(const struct caller *caller, enum caller_resource resource, stru
     if (rights == NULL || (tree && rights_limit_tree(rights, resource, name))) {
         return false;
     }
-    /* Every prefix of the name is a prefix of the last rule that does not sort behind it. */
+    /* Find the last rule that sorts at or before the name. Every rule that matches the name is
+     * either that rule or one of its ancestors. */
     const uint32_t behind = rights_behind(rights, resource, name);
     const struct rights_rule *rule =
         behind == rights->first[resource] ? NULL : rule_above(&rights->rules[behind - 1], name);

@@ -1,10 +1,9 @@
 #ifndef KV_ACL_CALLER_H
 #define KV_ACL_CALLER_H
 
-/* Who asks for something, and what they may read or write. caller_may is the one function that
- * judges; the others here say which questions a record or a write puts to it. Pure.
- *
- * Source: Consul 1.8's rules, as tests/conformance/NOTES-security.md has them. */
+/* Describes the caller of a request and decides what it may read or write. All decisions are made
+ * by caller_may; the other functions only choose which permissions to check. The rules are those of
+ * Consul 1.8, as recorded in tests/conformance/NOTES-security.md. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -13,9 +12,9 @@
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 
-/* Policies in the store carry the numbers of both enums: new ones go to the end. */
+/* Stored policies contain the numbers of this enum and the next, so add new values at the end. */
 enum caller_resource {
-    RESOURCE_ACL, /* tokens; and snapshots, which hold everything */
+    RESOURCE_ACL, /* Tokens, and snapshots because they contain all data. */
     RESOURCE_AGENT,
     RESOURCE_EVENT,
     RESOURCE_KEY,
@@ -25,69 +24,79 @@ enum caller_resource {
     RESOURCE_QUERY,
     RESOURCE_SERVICE,
     RESOURCE_SESSION,
-    RESOURCE_PUBLIC, /* what everybody may read: who leads is no secret in Consul, either */
+    RESOURCE_PUBLIC, /* Data that anyone may read, as in Consul, such as the leader's address. */
 };
 
-/* Of two rules for one name the higher one counts. Each level up to WRITE includes those below. */
+/* Access levels. If two rules apply to the same name, the higher value wins. Each level up to
+ * ACCESS_WRITE includes the lower ones. */
 enum caller_access {
     ACCESS_READ = 1,
     ACCESS_LIST,
     ACCESS_WRITE,
-    ACCESS_DENY,       /* in rules only */
-    ACCESS_WRITE_TREE, /* in questions only: write on every name that begins so */
+    ACCESS_DENY,       /* Used only in rules. */
+    ACCESS_WRITE_TREE, /* Used only in requests: write access to every name with this prefix. */
 };
 
-/* Consul's word for each resource below RESOURCE_PUBLIC. */
+/* Consul's name for each resource except RESOURCE_PUBLIC. */
 extern const char *const caller_resource_names[RESOURCE_PUBLIC];
-/* False for acl, keyring and operator, which have one level and no names. */
+/* Returns true if rules for the resource apply to names. The acl, keyring and operator resources
+ * have only a single access level. */
 bool caller_resource_is_named(enum caller_resource resource);
-/* Of "read", "list", "write" or "deny" in any case; 0 for other words. */
+/* Parses "read", "list", "write" or "deny", ignoring case. Returns 0 for any other word. */
 enum caller_access caller_access_from(struct slice word);
 
-/* --- rights: all rules of one token --- */
+/* --- permissions: all rules of one token --- */
 
-/* Rights are stored and sent as bytes: one head, then any number of rules in any order.
- * `expires_ms`: since 1970; 0: never. `allow`: the default policy. */
+/* Appends the header of a token's encoded permissions, which are stored and sent as one header
+ * followed by rules in any order. `expires_ms` is Unix time in milliseconds, or 0 for no expiry.
+ * `allow` is the default policy. Sets out->failed if memory runs out. */
 void rights_put_head(struct buffer *out, struct slice accessor, uint64_t expires_ms, bool allow);
+/* Appends a rule to encoded permissions. If `prefix` is true, the rule applies to all names that
+ * start with `name`. Sets out->failed if memory runs out. */
 void rights_put_rule(struct buffer *out, enum caller_resource resource, struct slice name,
                      bool prefix, enum caller_access access);
 
 struct rights {
-    struct slice bytes;    /* a copy of what they were made from */
-    struct slice accessor; /* the token's public id */
+    struct slice bytes;    /* A copy of the encoded permissions. */
+    struct slice accessor; /* The token's accessor ID, which is not secret. */
     uint64_t expires_ms;
-    /* Private. */
+    /* The remaining fields are private. */
     bool allow;
-    struct rights_rule *rules;           /* by resource, then by name */
-    uint32_t first[RESOURCE_PUBLIC + 1]; /* where the rules of each resource begin */
+    struct rights_rule *rules;           /* Sorted by resource and then by name. */
+    uint32_t first[RESOURCE_PUBLIC + 1]; /* Index of each resource's first rule. */
 };
 
-/* Borrows the bytes, which may be anybody's. Returns owned, for free(); it never changes, so any
- * thread may read it. NULL: the bytes are malformed, or there is no memory. */
+/* Decodes permissions from untrusted bytes, which it copies. The caller frees the result with
+ * free(). The result is immutable, so any thread may read it. Returns NULL if the bytes are
+ * malformed or memory runs out. */
 struct rights *rights_new(struct slice bytes);
 
 /* --- callers --- */
 
-/* A caller of zeros may do nothing. */
+/* The identity behind a request. A zeroed caller has no permissions. */
 struct caller {
-    const struct rights *rights; /* borrowed; NULL: nobody knows the token */
-    bool unrestricted;           /* access control is off */
-    unsigned char address[16];   /* an IPv4 address has the first four bytes */
+    const struct rights *rights; /* Borrowed; NULL if the token is unknown. */
+    bool unrestricted;           /* True if ACLs are disabled. */
+    unsigned char address[16];   /* The client's IP address; IPv4 uses the first four bytes. */
 };
 
-/* `name`: of the key, node, service, agent or event; for a session its node's. The rule for exactly
- * this name counts, else the one with its longest prefix, else the default policy, which never
- * opens RESOURCE_ACL. */
+/* Returns true if the caller has the given access to a resource. `name` is the name of the key,
+ * node, service, agent or event; for a session it is the name of its node. A rule for the exact
+ * name takes precedence, then the rule with the longest matching prefix, then the default policy.
+ * The default policy never grants access to RESOURCE_ACL. */
 bool caller_may(const struct caller *caller, enum caller_resource resource, struct slice name,
                 enum caller_access access);
 
-/* Whether a listing shows a record of this node and service. `service` empty: the node's own. */
+/* Returns true if the caller may read both the node and the service, so that a listing may include
+ * their record. Pass an empty `service` for a node-level record. */
 bool caller_sees(const struct caller *caller, struct slice node, struct slice service);
 
-/* For a check that is shown by itself: its service must be readable, or else its node. */
+/* Returns true if the caller may see a check that is listed on its own. A service check requires
+ * read access to the service, and a node-level check requires read access to the node. */
 bool caller_sees_check(const struct caller *caller, const struct catalog_check *check);
 
-/* "Permission denied" or "ACL not found": why caller_may said no. */
+/* Returns the static error message for a request that caller_may denied: "ACL not found" if the
+ * token is unknown, and otherwise "Permission denied". */
 const char *caller_refusal(const struct caller *caller);
 
 #endif

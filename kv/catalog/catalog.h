@@ -1,22 +1,25 @@
 #ifndef KV_CATALOG_CATALOG_H
 #define KV_CATALOG_CATALOG_H
 
-/* The catalog: nodes, the services on them, and checks, with Consul 1.8's rules and indexes
- * (conformance NOTES, section "Catalog, health, agent"). Pure, like kv.h: reads run in any
- * transaction, writes at a Raft index. The DNS threads read it too; reading allocates nothing of
- * its own: keys are composed on the stack or inside the scan, records are decoded in place.
+/* The catalog of nodes, services and checks, with the rules and indexes of Consul 1.8 (conformance
+ * NOTES, section "Catalog, health, agent"). This header covers the records and read access;
+ * server/state/catalog_write.h covers writes.
  *
- * Names of nodes and services and ids of services and checks compare without ASCII case, as in
- * Consul, and are shown as stored. The last three parts of a key in store.h are thus lower case.
+ * Reads work in any transaction, including those of the DNS threads. They do not allocate: keys are
+ * built on the stack or in the scan, and records are decoded in place. Functions that return int
+ * return an enum store_error.
  *
- * Where we leave Consul 1.8 on purpose, always towards waking fewer waiters for nothing, or those
- * that it forgets:
- * - an identical check leaves the index of the checks (as later releases do);
- * - a service that takes another name moves the index of the name it had, or counts as that name's
- *   disappearance (1.8 leaves its waiters asleep and may let the index go backwards);
- * - a check that moves to another service moves the index of the one it left, too;
- * - a node with an id that changes its name by case alone keeps its services (as later releases
- *   do; 1.8 drops them). */
+ * As in Consul, node names, service names, service IDs and check IDs are compared without regard to
+ * ASCII case, but are shown as they were stored. They are in lower case in the store's keys.
+ *
+ * The catalog deliberately differs from Consul 1.8 in these cases, mostly to avoid needless or
+ * missed wake-ups of blocking queries:
+ * - Registering an identical check does not advance the checks index (as in later releases).
+ * - Renaming a service advances the index of the old name, or counts as the disappearance of that
+ *   name. Consul 1.8 does not wake the old name's waiters and may move the index backwards.
+ * - Moving a check to another service also advances the index of the old service.
+ * - A node with an ID keeps its services when only the case of its name changes (as in later
+ *   releases). Consul 1.8 drops them. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -25,163 +28,213 @@
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 
-/* Longest name of a node or service, and id of a service or check. */
+/* Maximum length of a node name, service name, service ID or check ID. */
 enum { CATALOG_NAME_BYTES_MAX = 1024 };
-/* What the leader registers for each server. */
+/* IDs of the check that the leader registers for each member, and of the service that it registers
+ * for each server. */
 #define CATALOG_SERF_CHECK_ID "serfHealth"
 #define CATALOG_CONSUL_SERVICE_ID "consul"
 
-/* Service metadata, as Consul bounds it. */
+/* Limits on service metadata, as in Consul. */
 enum {
+    /* Maximum number of metadata pairs. */
     CATALOG_META_PAIRS_MAX = 64,
+    /* Maximum length of a metadata key. */
     CATALOG_META_KEY_BYTES_MAX = 128,
+    /* Maximum length of a metadata value. */
     CATALOG_META_VALUE_BYTES_MAX = 512,
 };
 
-/* Borrowed slices throughout: from the transaction or from the command. */
+/* All slices in the following records borrow from the transaction or the command that they were
+ * decoded from. */
 struct catalog_node {
-    struct slice id; /* uuid text, "" if none */
+    struct slice id; /* The UUID as text, or empty if the node has no ID. */
     struct slice name;
     struct slice address;
     struct slice datacenter;
-    struct strings tagged_addresses; /* key, value, ... */
-    struct strings meta;             /* key, value, ... */
+    struct strings tagged_addresses; /* Alternating keys and values. */
+    struct strings meta;             /* Alternating keys and values. */
     uint64_t create_index;
     uint64_t modify_index;
 };
 
 struct catalog_service {
-    struct slice node; /* name as registered; catalog_register fills it */
+    struct slice node; /* The node's name as registered; set by catalog_register. */
     struct slice kind;
     struct slice id;
     struct slice name;
     struct strings tags;
     struct strings meta;
     struct slice address;
-    struct strings tagged_addresses; /* triples: name, address, port in decimal */
+    struct strings tagged_addresses; /* Triples of name, address and decimal port. */
     uint32_t port;
     uint32_t weight_passing;
     uint32_t weight_warning;
     bool enable_tag_override;
-    struct slice
-        extra; /* JSON text of what we keep but do not understand (Proxy, Connect), "" if none */
+    /* JSON text of the fields that are stored but not interpreted (Proxy, Connect), or empty. */
+    struct slice extra;
     uint64_t create_index;
     uint64_t modify_index;
 };
 
 struct catalog_check {
-    struct slice node; /* as registered; empty in a registration: the registered node */
-    struct slice id;   /* empty in a registration: the name */
+    /* The node's name. In a registration, empty means the node being registered. */
+    struct slice node;
+    struct slice id; /* In a registration, an empty ID defaults to the name. */
     struct slice name;
-    struct slice status; /* empty in a registration: critical */
+    struct slice status; /* In a registration, an empty status defaults to critical. */
     struct slice notes;
     struct slice output;
-    struct slice service_id;     /* "": a node's check */
-    struct slice service_name;   /* a service's check: this and the tags are copied from the */
-    struct strings service_tags; /* service by catalog_register, whatever the registration has */
+    struct slice service_id;     /* Empty for a node-level check. */
+    struct slice service_name;   /* Copied from the service by catalog_register. */
+    struct strings service_tags; /* Copied from the service by catalog_register. */
     struct slice type;
-    struct slice definition; /* JSON text of Definition, "" if none */
+    struct slice definition; /* The Definition field as JSON text, or empty. */
     uint64_t create_index;
     uint64_t modify_index;
 };
 
-/* Maps (metadata, tagged addresses) are encoded in order of their keys, the last of equal keys
- * wins: equal maps give equal bytes. A failed allocation shows in out->failed. The decoders are
- * complete checks: iterating over what they fill cannot fail. */
+/* Appends the encoded node to `out`, and sets out->failed if memory runs out. Maps (metadata,
+ * tagged addresses) are sorted by key and the last duplicate wins, so equal maps give equal
+ * bytes. */
 void catalog_node_encode(struct buffer *out, const struct catalog_node *node);
+/* Decodes and fully validates a node record. `out` borrows from `bytes`. Returns false if the
+ * record is malformed. */
 bool catalog_node_decode(struct slice bytes, struct catalog_node *out);
+/* Appends the encoded service to `out`, in the same way as catalog_node_encode. */
 void catalog_service_encode(struct buffer *out, const struct catalog_service *service);
+/* Decodes and fully validates a service record. `out` borrows from `bytes`. Returns false if the
+ * record is malformed. */
 bool catalog_service_decode(struct slice bytes, struct catalog_service *out);
+/* Appends the encoded check to `out`, and sets out->failed if memory runs out. */
 void catalog_check_encode(struct buffer *out, const struct catalog_check *check);
+/* Decodes and fully validates a check record. `out` borrows from `bytes`. Returns false if the
+ * record is malformed. */
 bool catalog_check_decode(struct slice bytes, struct catalog_check *out);
 
-/* A registration: node and, optionally, a service and any number of checks, applied as a whole or
- * not at all. */
+/* A registration consists of a node, an optional service and any number of checks. It is applied
+ * atomically. */
 struct catalog_registration {
     struct catalog_node node;
     bool skip_node_update;
-    bool address_optional; /* a transaction's node needs none; not encoded */
-    bool of_member;        /* the leader says so: its name is free for it; not encoded */
-    bool spare_sessions;   /* checks that turn critical end no session yet; not encoded */
+    bool address_optional; /* The node needs no address, as in /v1/txn. Not encoded. */
+    /* The leader is registering a gossip member, which may take the name over from another node.
+     * Not encoded. */
+    bool of_member;
+    /* Checks that become critical do not invalidate sessions yet. Not encoded. */
+    bool spare_sessions;
     bool has_service;
     struct catalog_service service;
     uint32_t check_count;
-    struct slice checks; /* check_count records, each u32 size + catalog_check_encode bytes */
+    /* `check_count` records, each a u32 size followed by the output of catalog_check_encode. */
+    struct slice checks;
 };
+/* Appends the encoded registration to `out`, and sets out->failed if memory runs out. */
 void catalog_registration_encode(struct buffer *out,
                                  const struct catalog_registration *registration);
+/* Decodes and fully validates a registration, including its checks. `out` borrows from `bytes`.
+ * Returns false if it is malformed. */
 bool catalog_registration_decode(struct slice bytes, struct catalog_registration *out);
 
-/* "passing", "warning", "critical", anything else (free text in the catalog; counts as critical
- * nowhere). */
+/* Returns true if the status is exactly "passing". The catalog accepts any text as a status, so a
+ * check may be neither passing, warning nor critical. */
 bool catalog_check_is_passing(const struct catalog_check *check);
+/* Returns true if the status is exactly "warning". */
 bool catalog_check_is_warning(const struct catalog_check *check);
+/* Returns true if the status is exactly "critical". An unknown status is not critical. */
 bool catalog_check_is_critical(const struct catalog_check *check);
 
-/* Whether the check counts for the service: it is the service's own, or its node's. Both must be of
- * one node. */
+/* Returns true if the check affects the health of the service, that is, if it belongs to the
+ * service or is a node-level check. Both must be on the same node. */
 bool catalog_check_concerns(const struct catalog_check *check,
                             const struct catalog_service *service);
 
-/* Reading. STORE_ENOTFOUND when missing (so are names that nothing can have). */
+/* Looks up a node by name. `out` borrows from the transaction. Returns STORE_ENOTFOUND if there is
+ * no such node or the name is invalid. */
 int catalog_node_get(struct store_txn *txn, struct slice node, struct catalog_node *out);
+/* Like catalog_node_get, but looks up the node by its full ID in text form. */
 int catalog_node_get_by_id(struct store_txn *txn, struct slice id, struct catalog_node *out);
-/* By name, else by the only id that starts with `name_or_id` (hex, at least two characters, an odd
- * last one is not looked at, dashes where they please, but whole bytes): what catalog/node/:node,
- * catalog/node-services/:node and the names of nodes in DNS may be. */
+/* Looks up a node by name or, failing that, by a unique ID prefix, as catalog/node/:node,
+ * catalog/node-services/:node and DNS node lookups do. The prefix must have an even number of hex
+ * digits and may contain dashes anywhere. If its length is odd, the last character is ignored.
+ * `out` borrows from the transaction. Returns STORE_ENOTFOUND unless exactly one node matches. */
 int catalog_node_find(struct store_txn *txn, struct slice name_or_id, struct catalog_node *out);
+/* Looks up a service instance by node name and service ID. `out` borrows from the transaction.
+ * Returns STORE_ENOTFOUND if there is none. */
 int catalog_service_get(struct store_txn *txn, struct slice node, struct slice service_id,
                         struct catalog_service *out);
+/* Looks up a check by node name and check ID. `out` borrows from the transaction. Returns
+ * STORE_ENOTFOUND if there is none. */
 int catalog_check_get(struct store_txn *txn, struct slice node, struct slice check_id,
                       struct catalog_check *out);
 
+/* Gets the number of nodes without scanning them. Returns 0 or a store error. */
 int catalog_nodes_count(struct store_txn *txn, uint64_t *count);
 
-/* Scans; each _next gives STORE_ENOTFOUND at the end, and each successful _begin needs
- * catalog_scan_end. Order: node name, then id. A scan may be uninitialised memory before its
- * _begin, must not be moved while it runs (the prefix lives in it), and owns no memory itself: what
- * store_scan_* may keep is all there is to a query. Several may run at once in one transaction. */
+/* An iterator over catalog records, ordered by node name and then by ID. The struct needs no
+ * initialization, and must not be moved during the scan because it contains the prefix. Each
+ * successful _begin call must be paired with catalog_scan_end. The records borrow from the
+ * transaction, in which several scans may run at once. */
 struct catalog_scan {
     struct store_scan scan;
-    bool empty;       /* the name is one that nothing can have: no store scan runs */
-    struct slice key; /* of the record that was read last; borrowed until the next step */
+    /* True if no store scan is open, because the name was invalid or the scan has ended. */
+    bool empty;
+    struct slice key; /* The key of the last record read; valid until the scan advances. */
     size_t prefix_size;
     char prefix[CATALOG_NAME_BYTES_MAX + 1];
 };
+/* Begins a scan of all nodes. Returns 0 or a store error. */
 int catalog_nodes_begin(struct catalog_scan *scan, struct store_txn *txn);
+/* Reads the next node. Returns STORE_ENOTFOUND at the end. */
 int catalog_nodes_next(struct catalog_scan *scan, struct catalog_node *out);
-/* Services of one node, or all with an empty name (in order of node). */
+/* Begins a scan of the services on `node`, or on all nodes if `node` is empty. Returns 0 or a store
+ * error. */
 int catalog_services_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice node);
+/* Reads the next service. Returns STORE_ENOTFOUND at the end. */
 int catalog_services_next(struct catalog_scan *scan, struct catalog_service *out);
-/* Instances of one service name, by node and id, each with its node (`node` may be NULL). */
+/* Begins a scan of the instances of the service named `service`. An empty or invalid name matches
+ * nothing. Returns 0 or a store error. */
 int catalog_instances_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice service);
-/* Goes on with the instances on `node`, which must be a valid name, and those behind them. */
+/* Moves an open instance scan to the first instance on `node`, or on the next node that has one.
+ * Returns STORE_ECORRUPT if `node` is not a valid name. */
 int catalog_instances_seek(struct catalog_scan *scan, struct slice node);
+/* Reads the next instance, and also its node unless `node` is NULL. Returns STORE_ENOTFOUND at the
+ * end. */
 int catalog_instances_next(struct catalog_scan *scan, struct catalog_service *service,
                            struct catalog_node *node);
-/* The name of each instance of every service, in lower case; borrowed until the next step. Equal
- * names come one after the other. */
+/* Begins a scan that returns the service name of every instance. Equal names are adjacent. Returns
+ * 0 or a store error. */
 int catalog_names_begin(struct catalog_scan *scan, struct store_txn *txn);
+/* Reads the next service name, which is in lower case and valid until the scan advances. Returns
+ * STORE_ENOTFOUND at the end. */
 int catalog_names_next(struct catalog_scan *scan, struct slice *name);
-/* Checks of one node (its own and its services'), or all with an empty name. */
+/* Begins a scan of the checks on `node`, including those of its services, or of all checks if
+ * `node` is empty. Returns 0 or a store error. */
 int catalog_checks_begin(struct catalog_scan *scan, struct store_txn *txn, struct slice node);
+/* Reads the next check. Returns STORE_ENOTFOUND at the end. */
 int catalog_checks_next(struct catalog_scan *scan, struct catalog_check *out);
-/* Goes on at the first record of the scan whose key is `key`, or behind it. `key` begins as the
- * keys of the scan do; a scan's own key with a NUL behind it is the place behind that record. After
- * a failure the scan has ended. */
+/* Moves the scan to the first record whose key is >= `key`. `key` must start with the scan's
+ * prefix. To resume after a record, pass that record's key with a NUL appended. On failure, ends
+ * the scan and returns a store error. */
 int catalog_scan_seek(struct catalog_scan *scan, struct slice key);
+/* Ends a scan and frees its resources. Safe to call twice. */
 void catalog_scan_end(struct catalog_scan *scan);
 
-/* X-Consul-Index of whole-table answers (0: never changed), and of one service name: its instances,
- * their nodes and checks; when it is gone: that of the last disappearance of any service name, and
- * as long as none has disappeared, the highest of the three tables. */
+/* Gets the X-Consul-Index of the nodes table, or 0 if it has never changed. Returns 0 or a store
+ * error. */
 int catalog_index_nodes(struct store_txn *txn, uint64_t *index);
+/* Like catalog_index_nodes, for the services table. */
 int catalog_index_services(struct store_txn *txn, uint64_t *index);
+/* Like catalog_index_nodes, for the checks table. */
 int catalog_index_checks(struct store_txn *txn, uint64_t *index);
+/* Gets the X-Consul-Index of a service name, which covers its instances and their nodes and checks.
+ * For a name without instances, this is the index at which any service name last disappeared. If
+ * none ever has, it is the highest index of the three tables. Returns 0 or a store error. */
 int catalog_index_service(struct store_txn *txn, struct slice service, uint64_t *index);
-/* For caches: calls `each` with the nodes whose checks have changed since catalog_index_checks was
- * `since`, some more than once, as long as it returns true. False: it did not, or there were more
- * changes than the few dozen that are remembered. The name is the transaction's. */
+/* Helps caches to invalidate selectively. Calls `each` for every node whose checks have changed
+ * since catalog_index_checks was `since`, possibly more than once per node. The node name borrows
+ * from the transaction. Only the last few dozen changes are recorded. Returns false if they do not
+ * reach back to `since`, if `each` returns false, or on a read error. */
 bool catalog_checks_changed(struct store_txn *txn, uint64_t since,
                             bool (*each)(void *context, struct slice node), void *context);
 

@@ -1,3 +1,5 @@
+/* Iteration over the node-level and service-level checks of a service instance. */
+
 #include "kv/catalog/catalog_health.h"
 
 #include <stdlib.h>
@@ -47,14 +49,14 @@ int catalog_health_begin(struct catalog_health *health, struct store_txn *txn, s
                          struct slice service_id)
 {
     health->service_id = service_id;
-    health->at = 0; /* The node's own have no service, so they come first. */
+    health->at = 0; /* Node-level checks have an empty service ID, so they sort first. */
     health->of_node = true;
     return health->node.size > 0 && slice_equal(health->node, node)
                ? STORE_OK
                : health_read_node(health, txn, node);
 }
 
-/* Position of the service's first check. */
+/* Returns the position of the service's first check, found by binary search. */
 static size_t health_find_service(const struct catalog_health *health)
 {
     size_t end;

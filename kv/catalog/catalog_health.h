@@ -1,8 +1,8 @@
 #ifndef KV_CATALOG_CATALOG_HEALTH_H
 #define KV_CATALOG_CATALOG_HEALTH_H
 
-/* The checks that say whether an instance of a service is healthy, in the order in which Consul's
- * Health.ServiceNodes answers with them. Pure. */
+/* Iterates over the checks that determine the health of a service instance, in the order in which
+ * Consul's Health.ServiceNodes returns them. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -12,24 +12,28 @@
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 
-/* Zero to begin with. Keeps the checks of one node: a node may have thousands of instances and
- * checks, and a scan for each instance would take quadratic time. */
+/* The iterator; initialize it to zero. It caches the checks of one node, because a node may have
+ * thousands of instances and checks, and one scan per instance would take quadratic time. */
 struct catalog_health {
-    struct buffer checks; /* struct catalog_check each, in order of service and id */
-    struct slice node;    /* whose they are; empty: nobody's */
+    struct buffer checks; /* Array of struct catalog_check, sorted by service ID and check ID. */
+    struct slice node;    /* The node whose checks are cached, or empty if there is none. */
     struct slice service_id;
     size_t at;
-    bool of_node; /* `at` is among the node's own checks */
+    bool of_node; /* True while `at` is still among the node-level checks. */
 };
 
-/* Goes to the first check of an instance. Instances of one node should come one after the other, as
- * catalog_instances_next gives them. `node` is as stored; both names are borrowed from `txn`, which
- * is the same for all calls. An empty `service_id`: the node's own checks alone. */
+/* Starts iterating over the checks of an instance, or over only the node-level checks if
+ * `service_id` is empty. For speed, visit the instances of one node consecutively, as
+ * catalog_instances_next returns them.
+ *
+ * `node` is the name as stored. Both names are borrowed from `txn`, which must be the same in all
+ * calls. Returns 0 or a store error. */
 int catalog_health_begin(struct catalog_health *health, struct store_txn *txn, struct slice node,
                          struct slice service_id);
-/* The next check: first the node's own, then the service's, both by id. NULL at the end. Valid
- * until the next catalog_health_begin. */
+/* Returns the next check, or NULL at the end. Node-level checks come before the service's checks,
+ * and each group is sorted by ID. The result is valid until the next catalog_health_begin. */
 const struct catalog_check *catalog_health_next(struct catalog_health *health);
+/* Frees the cached checks. */
 void catalog_health_deinit(struct catalog_health *health);
 
 #endif

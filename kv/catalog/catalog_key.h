@@ -1,60 +1,77 @@
 #ifndef KV_CATALOG_CATALOG_KEY_H
 #define KV_CATALOG_CATALOG_KEY_H
 
-/* The layout of the catalog in the store: composed keys, scans over them, and the names of the
- * index records. The catalog's readers and its writers in server/state share these. */
+/* The layout of the catalog in the store: composite keys, scans over them, and the names of the
+ * index records. It is shared by the catalog's readers and by its writers in server/state. */
 
 #include <stdbool.h>
 #include <stddef.h>
 
 #include "kv/catalog/catalog.h"
 
-/* Service name, node, service id, and a NUL after each of the first two. */
+/* Maximum size of a catalog key: a service name, a node name and a service ID, separated by
+ * NULs. */
 enum { CATALOG_KEY_BYTES_MAX = 3 * CATALOG_NAME_BYTES_MAX + 2 };
 
-/* Lower-case parts with a NUL between them. On the stack: reading must not allocate. */
+/* A key made of lower-case parts that are separated by NULs. It has a fixed size so that it can
+ * live on the stack, because reads must not allocate. */
 struct catalog_key {
     size_t size;
     char data[CATALOG_KEY_BYTES_MAX];
 };
 
-/* Whether a name can be part of a key: not empty, not too long, and without a NUL, which would let
- * it reach into the next part. */
+/* Returns true if `name` can be part of a key. It must have 1 to CATALOG_NAME_BYTES_MAX bytes and
+ * must not contain a NUL, which separates the parts. */
 bool catalog_name_valid(struct slice name);
-/* Starts a key. False when `name` is not valid: no record can have that key. */
+/* Starts a key with `name` in lower case. Returns false if the name is invalid, in which case no
+ * record can have that key. */
 bool catalog_key_begin(struct catalog_key *key, struct slice name);
-/* Adds a NUL and a part. */
+/* Appends a NUL and `name` in lower case to the key. Returns false if the name is invalid. */
 bool catalog_key_add(struct catalog_key *key, struct slice name);
+/* Returns the key's bytes, borrowed from `key`. */
 struct slice catalog_key_slice(const struct catalog_key *key);
 
-/* A name that must outlive the record it was read from. */
+/* A copy of a name that must outlive the record it was read from. */
 struct catalog_name {
     size_t size;
     char data[CATALOG_NAME_BYTES_MAX];
 };
+/* Copies `name`, which must have at most CATALOG_NAME_BYTES_MAX bytes. */
 void catalog_name_copy(struct catalog_name *copy, struct slice name);
+/* Returns the name's bytes, borrowed from `name`. */
 struct slice catalog_name_slice(const struct catalog_name *name);
 
-/* Scans a table of keys as above: the records whose key begins with `name` and a NUL, or all with
- * an empty name. As catalog.h's scans otherwise. */
+/* Begins a scan of the records in `table` whose first key part is `name`, or of all records if
+ * `name` is empty. An invalid name matches nothing. On success, the caller must call
+ * catalog_scan_end. Returns 0 or a store error. */
 int catalog_scan_begin(struct catalog_scan *scan, struct store_txn *txn, enum store_table table,
                        struct slice name);
+/* Reads the next record without decoding it, like store_scan_next. Returns STORE_ENOTFOUND at the
+ * end. */
 int catalog_scan_next(struct catalog_scan *scan, struct slice *key, struct slice *value);
 
-/* Names in STORE_INDEX. */
+/* Names of the catalog's records in STORE_INDEX. */
 #define CATALOG_INDEX_NODES SLICE_LITERAL("nodes")
 #define CATALOG_INDEX_SERVICES SLICE_LITERAL("services")
 #define CATALOG_INDEX_CHECKS SLICE_LITERAL("checks")
 #define CATALOG_INDEX_EXTINCTION SLICE_LITERAL("service_last_extinction")
-/* In STORE_META, since only this server's caches need it: the checks' index (u64); then for each
- * change, newest first, the index before it (u64) and its node (string). Cut off anywhere. */
+/* Name of the record that lists recent check changes. It is in STORE_META because only this
+ * server's caches need it. It starts with the index of the checks table (u64). Then, for each
+ * change, newest first, it has the previous index (u64) and the node name (string). The record may
+ * be truncated at any byte. */
 #define CATALOG_RECENT_CHECKS SLICE_LITERAL("recent-checks")
-/* The changes of that record; none if it does not end at `index`, as after a restore. */
+/* Returns a reader over the changes in the CATALOG_RECENT_CHECKS record, borrowed from the
+ * transaction. The reader is empty if the record's index is not `index`, as happens after a
+ * restore. */
 struct reader catalog_recent_checks_at(struct store_txn *txn, uint64_t index);
-/* One per service name that has instances: "service.", lower-case name. */
+/* Each service that has instances has a STORE_INDEX record, named with this prefix and the
+ * lower-case service name. */
 #define CATALOG_INDEX_SERVICE_PREFIX SLICE_LITERAL("service.")
+/* Builds the name of a service's STORE_INDEX record. Returns false if the service name is
+ * invalid. */
 bool catalog_index_key(struct catalog_key *key, struct slice service);
-/* STORE_ENOTFOUND when no service has that name. */
+/* Returns 0 if the service has at least one instance, STORE_ENOTFOUND if it has none, or another
+ * store error. */
 int catalog_service_exists(struct store_txn *txn, struct slice service);
 
 #endif

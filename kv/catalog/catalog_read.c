@@ -1,4 +1,4 @@
-/* Reading the catalog: single records, scans, indexes. */
+/* Read access to the catalog: single records, scans and indexes. */
 
 #include <assert.h>
 
@@ -109,13 +109,14 @@ int catalog_node_get_by_id(struct store_txn *txn, struct slice id, struct catalo
         return rc;
     }
     rc = node_read_at(txn, name, out);
-    /* Every id leads to a node: both are written together. */
+    /* An ID and its node are always written together, so a missing node means corruption. */
     return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
 }
 
-/* Spells the start of an id as ids are stored: lower case, dashes after 8, 12, 16 and 20 digits.
- * False when it is not the start of any, as Consul reads it: it cuts an odd last character off,
- * then leaves up to four dashes out wherever they stand, and takes whole bytes. */
+/* Converts an ID prefix to the stored form: lower case, with dashes after 8, 12, 16 and 20 digits.
+ * Returns false if `text` is not a valid prefix. Like Consul, it drops the last character if the
+ * length is odd, ignores up to four dashes in any position, and requires an even number of
+ * digits. */
 static bool node_find_prefix(struct slice text, char out[UUID_TEXT_BYTES], size_t *size)
 {
     enum { TEXT_BYTES_MIN = 2, DIGITS_MAX = 2 * UUID_BYTES, DASHES = 4 };
@@ -166,7 +167,7 @@ int catalog_node_find(struct store_txn *txn, struct slice name_or_id, struct cat
     }
     rc = store_scan_next(&scan, &key, &name);
     if (rc == 0) {
-        /* Two nodes: the prefix names none. */
+        /* A prefix that matches more than one node counts as not found. */
         const int next = store_scan_next(&scan, &key, &other);
         rc = next == 0 ? STORE_ENOTFOUND : (next == STORE_ENOTFOUND ? 0 : next);
     }
@@ -273,7 +274,7 @@ void catalog_scan_end(struct catalog_scan *scan)
     if (!scan->empty) {
         store_scan_end(&scan->scan);
     }
-    scan->empty = true; /* Ending twice does no harm. */
+    scan->empty = true; /* Makes a second call harmless. */
 }
 
 int catalog_nodes_begin(struct catalog_scan *scan, struct store_txn *txn)
@@ -312,7 +313,7 @@ int catalog_instances_begin(struct catalog_scan *scan, struct store_txn *txn, st
 {
     const int rc = catalog_scan_begin(scan, txn, STORE_SERVICE_NAME, service);
 
-    /* An empty name is not all services here: nothing is called so. */
+    /* An empty service name matches nothing, although catalog_scan_begin treats it as "all". */
     if (rc == 0 && service.size == 0) {
         catalog_scan_end(scan);
     }
@@ -339,8 +340,8 @@ int catalog_instances_next(struct catalog_scan *scan, struct catalog_service *se
     if (rc != 0) {
         return rc;
     }
-    /* What follows the service's name is the key of the service's record, and what that starts with
-     * is the key of its node's: nothing need be composed. */
+    /* The rest of the key after the service name is the key of the service record, which in turn
+     * starts with the key of the node record. Both can be used without copying. */
     assert(key.size >= scan->prefix_size);
     const struct slice service_key =
         slice_from(key.data + scan->prefix_size, key.size - scan->prefix_size);
@@ -353,7 +354,7 @@ int catalog_instances_next(struct catalog_scan *scan, struct catalog_service *se
         const size_t node_size = (size_t)(node_end - service_key.data);
         rc = node_read_at(scan->scan.txn, slice_from(service_key.data, node_size), node);
     }
-    /* The table of names holds nothing whose service and node are not there. */
+    /* Every entry in STORE_SERVICE_NAME must refer to an existing service and node. */
     return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
 }
 
@@ -430,7 +431,8 @@ int catalog_service_exists(struct store_txn *txn, struct slice service)
     return rc;
 }
 
-/* What a name answers with that is not there and when no name has ever disappeared. */
+/* Gets the highest index of the three catalog tables. This is the index of an unknown service as
+ * long as no service name has ever disappeared. */
 static int index_service_never(struct store_txn *txn, uint64_t *index)
 {
     const struct slice names[] = {CATALOG_INDEX_NODES, CATALOG_INDEX_SERVICES,
@@ -457,7 +459,7 @@ int catalog_index_service(struct store_txn *txn, struct slice service, uint64_t 
 
     if (rc == 0) {
         const bool valid = catalog_index_key(&key, service);
-        assert(valid); /* It exists. */
+        assert(valid); /* The service exists, so its name is valid. */
         rc = store_index_get(txn, catalog_key_slice(&key), &found);
     } else if (rc == STORE_ENOTFOUND) {
         rc = store_index_get(txn, CATALOG_INDEX_EXTINCTION, &found);
@@ -476,7 +478,8 @@ struct reader catalog_recent_checks_at(struct store_txn *txn, uint64_t index)
 {
     struct slice record = SLICE_EMPTY;
 
-    (void)store_get(txn, STORE_META, CATALOG_RECENT_CHECKS, &record); /* Failed: none are known. */
+    /* On failure, no changes are returned. */
+    (void)store_get(txn, STORE_META, CATALOG_RECENT_CHECKS, &record);
     struct reader changes = reader_from(record);
 
     return reader_u64(&changes) == index ? changes : reader_from(SLICE_EMPTY);

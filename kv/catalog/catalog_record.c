@@ -1,4 +1,4 @@
-/* Records of the catalog as bytes: in the store, and in commands. */
+/* Binary encoding of catalog records, used both in the store and in Raft commands. */
 
 #include <stdlib.h>
 
@@ -6,13 +6,13 @@
 
 enum { PAIR_WIDTH = 2, TRIPLE_WIDTH = 3 };
 
-/* One entry of a map: `width` strings, the first of them the key. */
+/* One entry of a map. It consists of `width` strings, of which the first is the key. */
 struct tuple {
     struct slice key;
     struct slice packed;
 };
 
-/* Reads the next entry; false at the end. */
+/* Reads the next map entry. Returns false at the end. */
 static bool tuple_next(struct reader *it, uint32_t width, struct tuple *out)
 {
     const char *begin = it->at;
@@ -30,7 +30,7 @@ static bool tuple_next(struct reader *it, uint32_t width, struct tuple *out)
     return true;
 }
 
-/* By key; equal keys in the order they came, so that the outcome does not depend on qsort. */
+/* Orders entries by key. Equal keys keep their input order, because qsort is not stable. */
 static int tuple_compare(const void *left, const void *right)
 {
     const struct tuple *a = left;
@@ -60,7 +60,8 @@ static bool tuples_sorted(struct strings map, uint32_t width)
     return true;
 }
 
-/* Appends a map in order of its keys. What is no whole number of entries is cut. */
+/* Appends a map, sorted by key. The last of several equal keys wins, and an incomplete entry at the
+ * end is dropped. */
 static void map_put(struct buffer *out, struct strings map, uint32_t width)
 {
     if (map.count % width == 0 && tuples_sorted(map, width)) {

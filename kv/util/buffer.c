@@ -1,3 +1,5 @@
+/* The growable byte buffer, and the encoding of integers, strings and string lists. */
+
 #include "kv/util/buffer.h"
 
 #include <assert.h>
@@ -8,7 +10,8 @@
 
 enum { BUFFER_CAPACITY_MIN = 64 };
 
-/* A packed string is at least its own u32 size: bounds what a claimed count may be. */
+/* Every packed string has at least its u32 size. This bounds the count that an encoded list may
+ * claim. */
 enum { STRING_BYTES_MIN = sizeof(uint32_t) };
 
 void buffer_deinit(struct buffer *buffer)
@@ -96,7 +99,7 @@ void buffer_printf(struct buffer *buffer, const char *format, ...)
         return;
     }
 
-    /* vsnprintf wants room for a NUL, which does not count into the buffer's size. */
+    /* vsnprintf needs space for a NUL, which is not counted in the buffer's size. */
     char *at = buffer_reserve(buffer, (size_t)size + 1);
     if (at == NULL) {
         return;
@@ -134,15 +137,15 @@ struct slice buffer_slice(const struct buffer *buffer)
 
 /* --- encoding --- */
 
-/* Little-endian, byte by byte: neither the machine's order nor its alignment shows in what is
- * stored. */
+/* Appends the low `size` bytes of `value` in little-endian order, so that stored data does not
+ * depend on the machine's byte order or alignment. */
 static inline void buffer_put_number(struct buffer *buffer, uint64_t value, size_t size)
 {
     const uint64_t bytes = htole64(value);
 
     if (!buffer->failed && buffer->capacity - buffer->size >= size) {
-        memcpy(buffer->data + buffer->size, &bytes,
-               size); /* One store, since `size` is constant. */
+        /* `size` is a constant after inlining, so this compiles to a single store. */
+        memcpy(buffer->data + buffer->size, &bytes, size);
         buffer->size += size;
     } else {
         buffer_append(buffer, &bytes, size);
@@ -219,7 +222,7 @@ struct strings reader_strings(struct reader *reader)
     }
     const char *begin = reader->at;
     for (uint32_t i = 0; i < count; i++) {
-        (void)reader_string(reader); /* Walked for its check alone. */
+        (void)reader_string(reader); /* Only validates the string. */
     }
     if (reader->failed) {
         return STRINGS_NULL;

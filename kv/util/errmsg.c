@@ -1,10 +1,12 @@
+/* Formatting of error messages. */
+
 #include "kv/util/errmsg.h"
 
 #include <errno.h>
 #include <stdio.h>
 #include <string.h>
 
-/* Text that does not fit is cut. */
+/* Formats the message, truncating it if it does not fit. */
 static void errmsg_format(struct errmsg *err, const char *format, va_list arguments)
     __attribute__((format(printf, 2, 0)));
 
@@ -29,7 +31,7 @@ int errmsg_set(struct errmsg *err, int code, const char *format, ...)
 
 int errmsg_set_errno(struct errmsg *err, int code, const char *format, ...)
 {
-    const int error = errno; /* Before anything here can change it. */
+    const int error = errno; /* Save errno before the calls below can change it. */
 
     if (err != NULL) {
         va_list arguments;

@@ -1,21 +1,23 @@
 #ifndef KV_UTIL_ERRMSG_H
 #define KV_UTIL_ERRMSG_H
 
-/* An error's text, filled where the context is known: what failed, on what, what to do. */
+/* A fixed-size buffer for an error message. The function that knows the context fills it in with
+ * what failed, on what, and what to do. */
 
 #include <stdarg.h>
 
+/* Maximum size of an error message, including its NUL. */
 enum { ERRMSG_BYTES_MAX = 512 };
 
 struct errmsg {
     char text[ERRMSG_BYTES_MAX];
 };
 
-/* Each returns `code`, so that `return errmsg_set(err, KV_EIO, ...)` reads well. `err` may be NULL.
- */
+/* Formats a message into `err`, truncating it if necessary. `err` may be NULL. Returns `code`, so
+ * that callers can write `return errmsg_set(err, STORE_EIO, ...)`. */
 int errmsg_set(struct errmsg *err, int code, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
-/* Appends ": " and strerror(errno). */
+/* Like errmsg_set, but appends ": " and strerror(errno) to the message. */
 int errmsg_set_errno(struct errmsg *err, int code, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 

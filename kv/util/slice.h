@@ -1,7 +1,8 @@
 #ifndef KV_UTIL_SLICE_H
 #define KV_UTIL_SLICE_H
 
-/* Bytes with a length. A slice never owns; a NUL is never assumed. */
+/* A slice is a pointer and a length. It never owns its bytes, and they need not be NUL-terminated.
+ * The functions here do not allocate. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -16,22 +17,26 @@ struct slice {
 #define SLICE_LITERAL(text) ((struct slice){(text), sizeof(text) - 1})
 #define SLICE_EMPTY ((struct slice){"", 0})
 
+/* Returns a slice that borrows `size` bytes at `data`. */
 static inline struct slice slice_from(const char *data, size_t size)
 {
     return (struct slice){data, size};
 }
 
+/* Returns a slice that borrows a C string, without its NUL. */
 static inline struct slice slice_from_text(const char *text)
 {
     return (struct slice){text, strlen(text)};
 }
 
+/* Returns true if the two slices have the same bytes. */
 static inline bool slice_equal(struct slice a, struct slice b)
 {
     return a.size == b.size && (a.size == 0 || memcmp(a.data, b.data, a.size) == 0);
 }
 
-/* Byte order; a proper prefix sorts first. Negative, 0 or positive. */
+/* Compares two slices byte by byte and returns a negative, zero or positive value, like memcmp. If
+ * one is a prefix of the other, the shorter one sorts first. */
 static inline int slice_compare(struct slice a, struct slice b)
 {
     const size_t size = a.size < b.size ? a.size : b.size;
@@ -43,19 +48,21 @@ static inline int slice_compare(struct slice a, struct slice b)
     return (a.size > b.size) - (a.size < b.size);
 }
 
+/* Returns true if `text` starts with `prefix`. Every text starts with the empty prefix. */
 static inline bool slice_starts_with(struct slice text, struct slice prefix)
 {
     return text.size >= prefix.size &&
            (prefix.size == 0 || memcmp(text.data, prefix.data, prefix.size) == 0);
 }
 
-/* ASCII case only: what Consul's DNS and catalog names are compared by. */
+/* Converts an ASCII letter to lower case and returns other bytes unchanged. DNS names and catalog
+ * names are compared this way. */
 static inline char slice_lower(char c)
 {
     return (c >= 'A' && c <= 'Z') ? (char)(c + ('a' - 'A')) : c;
 }
 
-/* The value of a hexadecimal digit in either case, -1 for other bytes. */
+/* Returns the value of a hexadecimal digit in either case, or -1 for any other byte. */
 static inline int slice_hex(char c)
 {
     const char lower = slice_lower(c);
@@ -65,7 +72,7 @@ static inline int slice_hex(char c)
                                           : -1;
 }
 
-/* Byte order of both in lower case. */
+/* Like slice_compare, but treats upper-case ASCII letters as lower case. */
 static inline int slice_compare_nocase(struct slice a, struct slice b)
 {
     const size_t size = a.size < b.size ? a.size : b.size;
@@ -81,8 +88,8 @@ static inline int slice_compare_nocase(struct slice a, struct slice b)
     return (a.size > b.size) - (a.size < b.size);
 }
 
-/* Copies the text with a NUL behind it. False, and nothing is copied, when there is no room for it
- * or it has a NUL itself. */
+/* Copies `text` to `out` as a C string. Returns false and copies nothing if the text and its
+ * terminator do not fit in `out_bytes`, or if the text contains a NUL. */
 static inline bool slice_copy_text(struct slice text, char *out, size_t out_bytes)
 {
     if (text.size >= out_bytes || (text.size > 0 && memchr(text.data, '\0', text.size) != NULL)) {
@@ -95,6 +102,7 @@ static inline bool slice_copy_text(struct slice text, char *out, size_t out_byte
     return true;
 }
 
+/* Returns true if the two slices are equal, ignoring ASCII case. */
 static inline bool slice_equal_nocase(struct slice a, struct slice b)
 {
     if (a.size != b.size) {

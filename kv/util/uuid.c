@@ -1,8 +1,10 @@
+/* Comparison, formatting and parsing of UUIDs. */
+
 #include "kv/util/uuid.h"
 
 #include <assert.h>
 
-/* Where the text has its dashes; two hex digits a byte elsewhere. */
+/* Returns true if the text form has a dash at `position`. */
 static bool uuid_is_dash(size_t position)
 {
     return position == 8 || position == 13 || position == 18 || position == 23;

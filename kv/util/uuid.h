@@ -1,7 +1,7 @@
 #ifndef KV_UTIL_UUID_H
 #define KV_UTIL_UUID_H
 
-/* Session and node identifiers in their 16-byte form. All zero is none. */
+/* Session and node IDs in their 16-byte binary form. The all-zero UUID means "no ID". */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -14,11 +14,14 @@ struct uuid {
     uint8_t bytes[UUID_BYTES];
 };
 
+/* Returns true if all bytes are zero, which means "no ID". */
 bool uuid_is_zero(const struct uuid *uuid);
+/* Returns true if the two UUIDs have the same bytes. */
 bool uuid_equal(const struct uuid *a, const struct uuid *b);
-/* Lower-case 8-4-4-4-12 text and a NUL. */
+/* Writes the UUID to `out` as lower-case, NUL-terminated text in 8-4-4-4-12 format. */
 void uuid_format(const struct uuid *uuid, char out[UUID_TEXT_BYTES + 1]);
-/* Reads 36 characters with dashes at 8, 13, 18, 23, any case of hex. False on anything else. */
+/* Parses text in 8-4-4-4-12 format, with hex digits in either case. Returns false and leaves `*out`
+ * unchanged for any other input. */
 bool uuid_parse(struct slice text, struct uuid *out);
 
 #endif

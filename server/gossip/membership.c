@@ -217,9 +217,9 @@ static void entry_update(struct membership *membership, struct entry *entry,
     member_describe(member, said);
     if (before.serf_port != 0 &&
         (before.serf_port != member->serf_port || strcmp(before.address, member->address) != 0)) {
-        log_write(LOG_INFO, LOG_MODULE, "member has moved: name=%s address=%s:%u was=%s:%u",
-                  member->name, member->address, member->serf_port, before.address,
-                  before.serf_port);
+        log_write(LOG_INFO, LOG_MODULE,
+                  "member changed its address: name=%s address=%s:%u was=%s:%u", member->name,
+                  member->address, member->serf_port, before.address, before.serf_port);
     }
     entry_set_status(membership, entry, (enum member_status)said->status);
     member_index_edited(&membership->member_index, entry, &before);
@@ -281,7 +281,7 @@ static const char *on_newcomer(void *context, const struct gossip_member *newcom
     struct link_identity peer = {.has_cluster_id = true};
 
     if (!is_allowed(membership, &newcomer->address)) {
-        return "its address is in none of serf_lan_allowed_cidrs";
+        return "its address is not allowed by serf_lan_allowed_cidrs";
     }
     (void)slice_copy_text(newcomer->name, peer.name, sizeof(peer.name)); /* for the reason only */
     (void)snprintf(peer.datacenter, sizeof(peer.datacenter), "%s", membership->identity.datacenter);
@@ -452,7 +452,9 @@ static int load_keys(const struct membership *membership, const char *encrypt,
         return 0;
     }
     if (out->count > 0) {
-        log_write(LOG_WARN, LOG_MODULE, "serf/local.keyring exists: `encrypt` is ignored");
+        log_write(LOG_WARN, LOG_MODULE,
+                  "ignoring `encrypt` because serf/local.keyring exists in data_dir; use "
+                  "`proconsul keyring` to change the gossip key");
         return 0;
     }
     const char *failure = json_base64_decode(&key, slice_from_text(encrypt), &reason)
@@ -531,7 +533,8 @@ static int start_pool(struct membership *membership, const struct membership_opt
     int rc = uv_inet_pton(pool.gossip.address.ip_size == 4 ? AF_INET : AF_INET6, identity->address,
                           pool.gossip.address.ip);
     if (rc != 0 || list == NULL) {
-        rc = errmsg_set(err, -1, "cannot gossip from %s", identity->address);
+        rc = errmsg_set(err, -1, "failed to start gossip with advertise address %s",
+                        identity->address);
     } else {
         rc = load_keys(membership, options->encrypt, &pool.gossip.keyring, err);
     }

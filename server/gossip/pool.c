@@ -311,7 +311,7 @@ static void exchange_on_read(struct stream *stream, ssize_t count)
         exchange_turn(exchange);
     } else if (exchange->received.size > GOSSIP_STREAM_BYTES_MAX ||
                pool->exchange_bytes > POOL_EXCHANGE_BYTES_MAX) {
-        exchange_end(exchange, "the message is too long");
+        exchange_end(exchange, "the gossip message is too large");
     }
 }
 
@@ -670,8 +670,8 @@ static int pool_listen(struct pool *pool, const char *bind_addr, uint16_t port, 
         pool->listener.context = NULL; /* never opened */
     }
     return rc == 0 ? 0
-                   : errmsg_set(err, rc, "listen for gossip on %s:%u: %s", bind_addr, port,
-                                uv_strerror(rc));
+                   : errmsg_set(err, rc, "failed to listen for gossip on %s:%u: %s", bind_addr,
+                                port, uv_strerror(rc));
 }
 
 int pool_new(const struct pool_options *options, struct pool **out, struct errmsg *err)
@@ -709,7 +709,8 @@ int pool_new(const struct pool_options *options, struct pool **out, struct errms
     if (pool->gossip == NULL || !addresses_copy(&pool->join, options->join, options->join_count) ||
         !addresses_copy(&pool->known, options->known, options->known_count)) {
         pool_destroy(pool);
-        return errmsg_set(err, UV_EINVAL, "cannot gossip: the name or the tags are too long");
+        return errmsg_set(err, UV_EINVAL,
+                          "failed to start gossip: the node name or the member tags are too long");
     }
     (void)uv_timer_init(pool->loop, &pool->timer);
     (void)uv_udp_init(pool->loop, &pool->udp);
@@ -732,7 +733,7 @@ void pool_free(struct pool *pool)
     }
     pool->closing = true;
     while (!LIST_EMPTY(&pool->exchanges)) {
-        exchange_end(LIST_FIRST(&pool->exchanges), "this member stops");
+        exchange_end(LIST_FIRST(&pool->exchanges), "this agent is shutting down");
     }
     if (pool->listener.context != NULL) {
         stream_listener_close(&pool->listener);

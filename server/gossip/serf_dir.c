@@ -126,7 +126,7 @@ size_t serf_dir_read_members(const struct serf_dir *dir, bool after_leave, struc
 static const char *keys_parse(struct slice text, struct gossip_keyring *out)
 {
     json_t *list = json_loadb(text.data, text.size, 0, NULL);
-    const char *failure = json_is_array(list) ? NULL : "it is no JSON list";
+    const char *failure = json_is_array(list) ? NULL : "the file is not a JSON array";
     struct errmsg ignored;
     json_t *item;
     size_t i;
@@ -138,7 +138,7 @@ static const char *keys_parse(struct slice text, struct gossip_keyring *out)
         if (failure == NULL &&
             !json_base64_decode(&key, slice_from(json_string_value(item), json_string_length(item)),
                                 &ignored)) {
-            failure = "a key is no base64";
+            failure = "a key is not valid base64";
         }
         if (failure == NULL) {
             failure = keyring_install(out, buffer_slice(&key));
@@ -146,7 +146,7 @@ static const char *keys_parse(struct slice text, struct gossip_keyring *out)
         buffer_deinit(&key);
     }
     json_decref(list);
-    return failure != NULL ? failure : out->count == 0 ? "it has no key" : NULL;
+    return failure != NULL ? failure : out->count == 0 ? "the file contains no keys" : NULL;
 }
 
 int serf_dir_read_keys(const struct serf_dir *dir, struct gossip_keyring *out, struct errmsg *err)
@@ -304,7 +304,7 @@ int serf_dir_new(uv_loop_t *loop, const char *data_dir, struct serf_dir **out, s
         return errmsg_set(err, -1, "data_dir is too long");
     }
     if (mkdir(dir->path, 0700) != 0 && errno != EEXIST) {
-        const int rc = errmsg_set_errno(err, -1, "cannot create folder %.300s", dir->path);
+        const int rc = errmsg_set_errno(err, -1, "cannot create directory %.300s", dir->path);
 
         free(dir);
         return rc;

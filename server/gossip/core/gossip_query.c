@@ -106,7 +106,7 @@ static void answer_change_keys(struct gossip *gossip, struct slice request, stru
 {
     struct reader reader = reader_from(request);
     struct message read;
-    const char *failure = "the key request cannot be read";
+    const char *failure = "the key request is malformed";
 
     if (reader_u8(&reader) == MESSAGE_KEY_REQUEST - MESSAGE_SERF && message_read(&reader, &read)) {
         failure = gossip->keyring.count == 0 ? "No keyring to modify (encryption not enabled)"

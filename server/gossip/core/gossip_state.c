@@ -107,8 +107,8 @@ static const char *tags_refusal(const struct gossip *gossip, const struct gossip
     if (id.size > 0 && slice_equal(id, gossip_tag(self, "id")) &&
         !slice_equal(newcomer->name, self->name) &&
         !gossip_address_equal(&newcomer->address, &self->address)) { /* Else it is its old name. */
-        return "it has this member's node id: it is what this node was before, or a copy of its "
-               "data folder";
+        return "it has this member's node id: either it is this node's previous name and address, "
+               "or one data_dir is a copy of the other";
     }
     return NULL;
 }
@@ -274,7 +274,7 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
     const bool moved = !gossip_address_equal(&said.address, &member->shown.address);
     if (moved && !may_move(gossip, member, &said)) {
         gossip_refuse(gossip, said.name, &said.address,
-                      "its name is taken: another host has it, or had it a moment ago");
+                      "its name is taken: another host uses this node name, or used it recently");
         return;
     }
     if (gossip_is_mistaken(gossip, member) && !moved &&

@@ -17,7 +17,7 @@ enum {
     INFLATED_STREAM_BYTES_MAX = 40 * 1024 * 1024, /* as later versions of memberlist */
 };
 
-static const char unreadable[] = "the message cannot be read";
+static const char unreadable[] = "the gossip message is malformed";
 
 /* --- framing --- */
 

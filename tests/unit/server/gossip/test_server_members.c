@@ -391,7 +391,7 @@ static void keys_are_kept_and_better_than_the_configurations(void **state)
     (void)snprintf(path, sizeof(path), "%s/serf/local.keyring", one->dir);
     assert_int_equal(truncate(path, 5), 0);
     assert_int_not_equal(membership_new(&one->options, &one->membership, &err), 0);
-    assert_non_null(strstr(err.text, "local.keyring: it is no JSON list"));
+    assert_non_null(strstr(err.text, "local.keyring: the file is not a JSON array"));
     one->options.forget_keys = true;
     one->options.encrypt = KEY;
     start(one);

@@ -1,3 +1,5 @@
+/* Encodes, sends and stores user events. */
+
 #include "server/gossip/events.h"
 
 #include <assert.h>
@@ -8,18 +10,20 @@
 #include "server/base/pack.h"
 #include "server/gossip/pool.h"
 
-/* Before the names of users' events; Consul's own, like "consul:new-leader", have another one. */
+/* The prefix of user event names. Consul's internal events, such as "consul:new-leader", do not
+ * have it. */
 static const struct slice event_prefix = {"consul:event:", 13};
 
 struct events_kept {
     struct buffer bytes;
-    struct event event; /* borrows from `bytes` */
+    struct event event; /* points into `bytes` */
 };
 
 struct events {
     struct events_handlers handlers;
     struct events_kept kept[EVENTS_KEPT_MAX];
-    uint64_t kept_total; /* ever; the newest is at (kept_total - 1) % EVENTS_KEPT_MAX */
+    /* Number of events ever stored. The newest is at index (kept_total - 1) % EVENTS_KEPT_MAX. */
+    uint64_t kept_total;
 };
 
 struct events *events_new(const struct events_handlers *handlers)
@@ -43,12 +47,12 @@ void events_free(struct events *events)
     free(events);
 }
 
-/* --- the form on the wire: a map with short names; ID comes before and v behind these --- */
+/* --- wire format: a map of "ID", the fields in this table, and "v" --- */
 
 static const struct {
     struct slice name;
     size_t offset;
-    bool bytes; /* else it is text, which has another type there */
+    bool bytes; /* encoded as MessagePack bin instead of str */
 } event_fields[] = {
     {SLICE_LITERAL("n"), offsetof(struct event, name), false},
     {SLICE_LITERAL("nf"), offsetof(struct event, node_filter), false},
@@ -125,13 +129,13 @@ bool events_decode(struct slice name, struct slice payload, struct event *out)
         } else if (slice_equal(member, SLICE_LITERAL("ID"))) {
             id = pack_read_raw(&reader);
         } else {
-            (void)pack_read_encoded(&reader); /* "v", or a later version's */
+            (void)pack_read_encoded(&reader); /* Skip "v" and any fields added by later versions. */
         }
     }
     return !reader.failed && out->name.size > 0 && uuid_parse(id, &out->id);
 }
 
-/* --- sending and keeping --- */
+/* --- sending and storing --- */
 
 const char *events_fire(struct pool *pool, const struct event *event)
 {
@@ -161,7 +165,7 @@ void events_receive(struct events *events, struct slice name, struct slice paylo
     struct buffer copy = {0};
     struct event event;
 
-    /* "_rexec" asks agents to run commands. */
+    /* Ignore "_rexec" events, which ask agents to run commands. */
     if (!events_decode(name, payload, &event) || slice_equal(event.name, SLICE_LITERAL("_rexec")) ||
         (events->handlers.is_meant != NULL &&
          !events->handlers.is_meant(events->handlers.context, &event))) {
@@ -175,7 +179,7 @@ void events_receive(struct events *events, struct slice name, struct slice paylo
     buffer_deinit(&kept->bytes);
     kept->bytes = copy;
     const bool decoded = events_decode(name, buffer_slice(&kept->bytes), &kept->event);
-    assert(decoded); /* The same bytes were. */
+    assert(decoded); /* The same bytes were decoded successfully above. */
     (void)decoded;
     kept->event.ltime = ltime;
     events->kept_total++;

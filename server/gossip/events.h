@@ -1,10 +1,12 @@
 #ifndef SERVER_GOSSIP_EVENTS_H
 #define SERVER_GOSSIP_EVENTS_H
 
-/* User events (/v1/event): those that this agent remembers, in the form in which Consul's agents
- * send them through gossip. Each agent decides by the event's filters whether it is meant. Not in
- * the log: an event may be fired without a leader, and is forgotten with the process, as in Consul.
- * All on the loop. */
+/* User events (/v1/event). This module sends them through gossip in Consul's format and remembers
+ * the most recent ones. Each agent uses an event's filters to decide whether the event applies to
+ * it.
+ *
+ * As in Consul, events are not written to the Raft log. They can be fired without a leader, and
+ * they are lost when the process exits. All functions must be called on the event loop thread. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -15,12 +17,12 @@
 
 struct pool;
 
-enum { EVENTS_KEPT_MAX = 256 /* events remembered, as in Consul */ };
+enum { EVENTS_KEPT_MAX = 256 /* User events remembered, as in Consul. */ };
 
-/* Slices without data are empty. */
+/* A user event. An empty slice may have NULL as its `data`. */
 struct event {
     struct uuid id;
-    uint64_t ltime; /* Lamport's clock of all agents */
+    uint64_t ltime; /* Lamport time of the event in the gossip pool */
     struct slice name;
     struct slice payload;
     struct slice node_filter, service_filter, tag_filter;
@@ -30,29 +32,38 @@ struct events;
 
 struct events_handlers {
     void *context;
-    /* Whether the event's filters name this agent. NULL: always. */
+    /* Returns whether the event's filters select this agent. If NULL, all events are accepted. */
     bool (*is_meant)(void *context, const struct event *event);
-    /* The list has grown. */
+    /* Called after an event has been added to the list. */
     void (*on_event)(void *context);
 };
 
-/* NULL without memory. */
+/* Creates an empty event list and copies `handlers`. The caller frees the result with
+ * events_free(). Returns NULL if memory runs out. */
 struct events *events_new(const struct events_handlers *handlers);
-void events_free(struct events *events); /* NULL is accepted */
+/* Frees the list and all of the events that are stored in it. Accepts NULL. */
+void events_free(struct events *events);
 
-/* Sends an event to all members. It comes back to this one by events_receive, and has its ltime
- * then. Returns NULL, or Serf's words for why it was not sent. */
+/* Sends an event to all members. This member receives it through events_receive() like the others,
+ * and only that copy has its `ltime` set. Returns NULL on success, or a static error text (Serf's
+ * if the event is too large). */
 const char *events_fire(struct pool *pool, const struct event *event);
-/* What gossip tells: GOSSIP_EVENT_USER. Untrusted; what is no event of Consul's is passed over. */
+/* Stores a copy of a GOSSIP_EVENT_USER and calls on_event. The input is untrusted. The event is
+ * ignored if it is not a valid Consul user event, is a remote execution request, does not apply to
+ * this agent, or cannot be copied. */
 void events_receive(struct events *events, struct slice name, struct slice payload, uint64_t ltime);
 
-/* What is remembered, oldest first; valid until the next event. */
+/* Returns the number of stored events, which is at most EVENTS_KEPT_MAX. */
 uint64_t events_count(const struct events *events);
+/* Returns the event at `position`, which must be less than events_count(). The oldest event is at
+ * 0. The result is valid until the next event is stored. */
 const struct event *events_at(const struct events *events, uint64_t position);
 
-/* An event as gossip carries it, for tests. events_decode borrows from `payload`, and sets no
- * ltime. */
+/* Appends the gossip name and payload of `event` to the two buffers. If memory runs out, a buffer's
+ * `failed` flag is set. Exposed for tests. */
 void events_encode(struct buffer *name, struct buffer *payload, const struct event *event);
+/* Decodes a gossip name and payload, leaving `ltime` at 0. The slices in `out` point into
+ * `payload`. Returns false if the input is not a valid Consul user event. Exposed for tests. */
 bool events_decode(struct slice name, struct slice payload, struct event *out);
 
 #endif

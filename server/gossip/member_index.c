@@ -1,3 +1,6 @@
+/* Implements the member index: three hash tables, and the rules for hiding a member that another
+ * one has replaced. */
+
 #include "server/gossip/member_index.h"
 
 #include <assert.h>
@@ -6,7 +9,7 @@
 
 enum { BUCKETS_MIN = 16 };
 
-/* --- the table --- */
+/* --- hash tables --- */
 
 static uint64_t key_hash(const struct member *member, enum member_index_key key)
 {
@@ -66,7 +69,7 @@ static void table_unlink(struct member_index *member_index, struct entry *entry)
     }
 }
 
-/* Makes room for one more. */
+/* Ensures that there is capacity for one more entry. Returns false if memory runs out. */
 static bool table_grow(struct member_index *member_index)
 {
     if (member_index->entry_count < member_index->bucket_count) {
@@ -107,7 +110,7 @@ struct entry *member_index_find(const struct member_index *member_index, struct 
     return entry;
 }
 
-/* --- who is shown --- */
+/* --- visibility --- */
 
 static void shown_put(struct member_index *member_index, struct entry *entry, size_t position)
 {
@@ -153,7 +156,7 @@ static bool is_alive(const struct member *member)
     return member->status == MEMBER_ALIVE || member->status == MEMBER_LEAVING;
 }
 
-/* Whether `other`, which has the id or the place of a member, stands for it by now. */
+/* Returns whether `other`, which has the same id or address as `entry`, has replaced `entry`. */
 static bool is_replaced_by(const struct entry *entry, const struct entry *other)
 {
     const bool alive = is_alive(&entry->member);
@@ -167,8 +170,8 @@ static bool is_replaced_by(const struct entry *entry, const struct entry *other)
     if (alive != is_alive(&other->member)) {
         return !alive;
     }
-    /* Of two that live in different places with one id, the second is a copy. Else the last one is
-     * what has become of the others. */
+    /* If two live members at different addresses share an id, the later one is a clone and stays
+     * hidden. In all other cases the most recent member replaces the earlier ones. */
     return alive && !key_equal(&entry->member, &other->member, MEMBER_INDEX_ADDRESS)
                ? other->since < entry->since
                : other->since > entry->since;
@@ -197,7 +200,7 @@ static void note_change(struct member_index *member_index, struct entry *entry)
     }
 }
 
-/* Shows or hides all that have the id or the place of `like`. */
+/* Recomputes the visibility of all entries that have the same id or address as `like`. */
 static void show_again(struct member_index *member_index, const struct member *like)
 {
     for (enum member_index_key key = MEMBER_INDEX_ID; key < MEMBER_INDEX_KEYS; key++) {
@@ -266,7 +269,7 @@ void member_index_remove(struct member_index *member_index, struct entry *entry)
 struct member member_index_edit(struct member_index *member_index, struct entry *entry)
 {
     table_unlink(member_index, entry);
-    if (!entry->member.self) { /* That one stays at its position. */
+    if (!entry->member.self) { /* This node's own entry keeps its position. */
         shown_remove(member_index, entry);
     }
     return entry->member;
@@ -311,7 +314,7 @@ const struct member *member_index_find_id(const struct member_index *member_inde
     return entry == NULL ? NULL : &entry->member;
 }
 
-/* --- life --- */
+/* --- creation and destruction --- */
 
 void member_index_init(struct member_index *member_index)
 {

@@ -1,9 +1,9 @@
 #ifndef SERVER_GOSSIP_MEMBER_INDEX_H
 #define SERVER_GOSSIP_MEMBER_INDEX_H
 
-/* The members as gossip tells of them, by name. Here they are found by id and by place, too, and
- * those that stand for a node which has another name or place by now are hidden. For membership.c
- * alone. */
+/* An index of the gossip members by name, node id and address. Gossip identifies members only by
+ * name, so a node that was renamed or replaced can appear twice. The index hides the outdated
+ * entry. Only membership.c uses this module. */
 
 #include <sys/queue.h>
 
@@ -17,23 +17,29 @@ enum member_index_key {
 };
 
 struct entry {
-    struct member member;                  /* owns its tags */
-    struct entry *next[MEMBER_INDEX_KEYS]; /* in its buckets */
-    TAILQ_ENTRY(entry) change;             /* in roster->changes, if `changed` */
+    struct member member;                  /* The entry owns member.tags. */
+    struct entry *next[MEMBER_INDEX_KEYS]; /* next entry in the bucket, for each key */
+    TAILQ_ENTRY(entry) change; /* link in member_index.changes, used while `changed` is set */
     bool changed;
-    bool gone;    /* gossip has forgotten it; to be freed by whoever takes it out of the changes */
-    bool foreign; /* a server of another cluster, from before both knew of theirs */
-    bool was_alive;  /* once */
-    uint64_t since;  /* roster->turns when it last came alive, or took its id or place */
-    size_t position; /* in roster->shown; SIZE_MAX: hidden */
+    /* Gossip has forgotten the member. The code that removes the entry from the list of changes
+     * must free it. */
+    bool gone;
+    /* The member is a server of another cluster. It joined before both sides knew their cluster
+     * ids. */
+    bool foreign;
+    bool was_alive; /* The member has been alive at some time. */
+    /* Value of member_index.turns when the member last became alive or changed its id or
+     * address. */
+    uint64_t since;
+    size_t position; /* index in member_index.shown, or SIZE_MAX if the entry is hidden */
 };
 TAILQ_HEAD(entries, entry);
 
 struct member_index {
-    struct entry *(*buckets)[MEMBER_INDEX_KEYS]; /* a power of two */
+    struct entry *(*buckets)[MEMBER_INDEX_KEYS]; /* bucket_count is 0 or a power of two */
     size_t bucket_count;
     size_t entry_count;
-    struct entry **shown; /* this member, other servers, clients */
+    struct entry **shown; /* visible entries: this member, then other servers, then clients */
     size_t shown_count;
     size_t shown_capacity;
     size_t server_count;
@@ -41,23 +47,39 @@ struct member_index {
     struct entries changes;
 };
 
+/* Initializes an empty index. Cannot fail. The lookup functions require at least one earlier
+ * successful member_index_add(). */
 void member_index_init(struct member_index *member_index);
+/* Frees all entries, including removed ones that are still in the list of changes. */
 void member_index_deinit(struct member_index *member_index);
+/* Frees an entry and its tags. Call it for a `gone` entry after taking the entry off the list of
+ * changes. */
 void member_index_free(struct entry *entry);
 
 struct entry *member_index_find(const struct member_index *member_index,
-                                struct slice name); /* hidden ones, too */
+                                /* Returns the entry with this name, even if it is hidden, or NULL.
+                                 * The index owns the result. */
+                                struct slice name);
+/* Returns the visible member with this node id, or NULL. A zero id never matches. The index owns
+ * the result. */
 const struct member *member_index_find_id(const struct member_index *member_index,
                                           const struct uuid *id);
-/* Adds one that is hidden. NULL: no memory; then it is known when it next tells of itself. */
+/* Adds a hidden entry with this name and returns it. The index owns the entry. Returns NULL if the
+ * name is too long or memory runs out; the caller can try again when the member next announces
+ * itself. */
 struct entry *member_index_add(struct member_index *member_index, struct slice name);
+/* Removes an entry, marks it as `gone` and puts it on the list of changes. Entries that it was
+ * hiding become visible. The entry is not freed. */
 void member_index_remove(struct member_index *member_index, struct entry *entry);
 
-/* Around each change of a member's id, address or status. */
+/* Begins a change to a member's id, address or status. Returns a copy of the member, which the
+ * caller must pass to member_index_edited() after making the change. */
 struct member member_index_edit(struct member_index *member_index, struct entry *entry);
+/* Completes a change begun with member_index_edit(). Reindexes the entry, recomputes which entries
+ * are visible, and puts the affected ones on the list of changes. Cannot fail. */
 void member_index_edited(struct member_index *member_index, struct entry *entry,
                          const struct member *before);
-/* Marks a server of another cluster, which is hidden until it tells of itself anew. */
+/* Marks an entry as a server of another cluster. The entry stays hidden until its next update. */
 void member_index_reject(struct member_index *member_index, struct entry *entry);
 
 #endif

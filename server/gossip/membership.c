@@ -1,3 +1,6 @@
+/* Turns gossip events into the list of members, publishes this agent's tags, and saves the known
+ * members for the next start. */
+
 #include "server/gossip/membership.h"
 
 #include <assert.h>
@@ -17,22 +20,25 @@
 
 #define LOG_MODULE "agent.server.membership"
 
-/* Only our servers have this tag: the id of their cluster, or this text as long as there is none.
- * Consul's own servers speak another protocol on their port. */
+/* Only Proconsul servers have this tag. Its value is the cluster id, or CLUSTER_NONE until the
+ * server has one. The tag distinguishes them from Consul servers, which speak a different protocol
+ * on the server port. */
 #define CLUSTER_TAG "cluster"
 #define CLUSTER_NONE "new"
 
 enum {
+    /* Maximum number of gossip tags that this agent publishes. */
     TAGS_MAX = 16,
+    /* Maximum number of networks in serf_lan_allowed_cidrs. */
     NETWORKS_MAX = 64,
-    FLAP_MS = 60 * 1000,     /* a member that is back sooner has flapped, as in Serf */
-    REMEMBER_MS = 10 * 1000, /* between two writes of who is there */
+    FLAP_MS = 60 * 1000,     /* As in Serf, a member that returns within this time has flapped. */
+    REMEMBER_MS = 10 * 1000, /* minimum interval between two writes of serf/local.snapshot */
 };
 
 struct membership {
     uv_loop_t *loop;
     struct pool *pool;
-    struct serf_dir *dir; /* NULL: nothing is kept */
+    struct serf_dir *dir; /* NULL if nothing is saved to disk */
     bool keeps_keys;
     struct metrics *metrics;
     void (*on_change)(void *context, const struct member *member);
@@ -48,13 +54,15 @@ struct membership {
 
     struct entry *self;
     struct member_index member_index;
-    uv_timer_t timer; /* tells changes from outside of gossip, which must not be called amid them */
-    uint64_t remember_ms; /* when to write who is there; 0: nothing has changed */
+    /* Defers on_change until the gossip core has returned, because the core must not be called from
+     * its own callbacks. */
+    uv_timer_t timer;
+    uint64_t remember_ms; /* when to save the members next, or 0 if nothing has changed */
     uint64_t remembered_ms;
     void (*left_done)(void *context);
     void *left_context;
     bool left;
-    char reason[ERRMSG_BYTES_MAX]; /* why somebody was refused */
+    char reason[ERRMSG_BYTES_MAX]; /* reason for the most recent refusal of a node */
 };
 
 /* --- tags --- */
@@ -69,7 +77,8 @@ bool member_tag_next(const struct member *member, size_t *position, struct gossi
     return gossip_tag_next(&(struct gossip_member){.meta = member->tags}, position, out);
 }
 
-/* A tag's number, up to `most`; 0 if it is none. */
+/* Returns the numeric value of a tag, or 0 if the tag is missing, not a number or greater than
+ * `most`. */
 static uint32_t tag_number(const struct member *member, const char *key, uint32_t most)
 {
     const struct slice text = member_tag(member, key);
@@ -87,7 +96,7 @@ static uint32_t tag_number(const struct member *member, const char *key, uint32_
     return (uint32_t)number;
 }
 
-/* This member's own tags, as Consul's agents have them. */
+/* This member's tags, in the form that Consul agents use. */
 struct own_tags {
     struct gossip_tag list[TAGS_MAX];
     size_t count;
@@ -143,7 +152,7 @@ static void own_tags(const struct membership *membership, const struct member *s
     }
 }
 
-/* --- what gossip tells --- */
+/* --- gossip events --- */
 
 static void on_timer(uv_timer_t *timer);
 
@@ -184,7 +193,7 @@ static void entry_set_status(struct membership *membership, struct entry *entry,
 static void member_describe(struct member *member, const struct gossip_member *said)
 {
     (void)uv_inet_ntop(said->address.ip_size == 4 ? AF_INET : AF_INET6, said->address.ip,
-                       member->address, sizeof(member->address)); /* There is room. */
+                       member->address, sizeof(member->address)); /* The buffer is large enough. */
     member->serf_port = said->address.port;
     member->silent = said->silent;
     memcpy(member->versions, said->versions, sizeof(member->versions));
@@ -197,7 +206,7 @@ static void member_describe(struct member *member, const struct gossip_member *s
     member->bootstrap_expect = server ? tag_number(member, "expect", UINT32_MAX) : 0;
 }
 
-/* Takes over what gossip says of a member. */
+/* Updates an entry from the gossip core's view of the member. */
 static void entry_update(struct membership *membership, struct entry *entry,
                          const struct gossip_member *said)
 {
@@ -208,7 +217,7 @@ static void entry_update(struct membership *membership, struct entry *entry,
         char *tags = malloc(said->meta.size);
 
         if (tags == NULL) {
-            return; /* It tells of itself again. */
+            return; /* The member's next update will try again. */
         }
         memcpy(tags, said->meta.data, said->meta.size);
         member->tags = slice_from(tags, said->meta.size);
@@ -235,7 +244,7 @@ static void on_gossip(void *context, const struct gossip_event *event)
 
     if (event->type == GOSSIP_EVENT_GONE) {
         membership->left = true;
-        membership->remember_ms = 1; /* at once */
+        membership->remember_ms = 1; /* Save the members immediately. */
         wake(membership);
     } else if (event->type == GOSSIP_EVENT_KEYRING) {
         if (membership->keeps_keys) {
@@ -244,7 +253,7 @@ static void on_gossip(void *context, const struct gossip_event *event)
     } else if (event->member != NULL) {
         struct entry *entry = member_index_find(&membership->member_index, event->member->name);
 
-        assert(entry != membership->self); /* Gossip tells nothing of this member. */
+        assert(entry != membership->self); /* Gossip sends no other events about this member. */
         if (entry != NULL && event->type == GOSSIP_EVENT_REAPED) {
             member_index_remove(&membership->member_index, entry);
             wake(membership);
@@ -263,7 +272,7 @@ static void on_gossip(void *context, const struct gossip_event *event)
     }
 }
 
-/* --- who may be in --- */
+/* --- admission of members --- */
 
 static bool is_allowed(const struct membership *membership, const struct gossip_address *address)
 {
@@ -283,13 +292,14 @@ static const char *on_newcomer(void *context, const struct gossip_member *newcom
     if (!is_allowed(membership, &newcomer->address)) {
         return "its address is not allowed by serf_lan_allowed_cidrs";
     }
-    (void)slice_copy_text(newcomer->name, peer.name, sizeof(peer.name)); /* for the reason only */
+    /* The name appears only in the reason text. */
+    (void)slice_copy_text(newcomer->name, peer.name, sizeof(peer.name));
     (void)snprintf(peer.datacenter, sizeof(peer.datacenter), "%s", membership->identity.datacenter);
     if (!uuid_parse(gossip_tag(newcomer, CLUSTER_TAG), &peer.cluster_id) ||
         hello_fits(&membership->identity, &peer, membership->reason, sizeof(membership->reason))) {
         return NULL;
     }
-    /* It came before one of both knew its cluster. */
+    /* The server may have been admitted earlier, before both sides knew their cluster ids. */
     struct entry *entry = member_index_find(&membership->member_index, newcomer->name);
     if (entry != NULL && !entry->foreign) {
         member_index_reject(&membership->member_index, entry);
@@ -298,9 +308,10 @@ static const char *on_newcomer(void *context, const struct gossip_member *newcom
     return membership->reason;
 }
 
-/* --- in time --- */
+/* --- deferred work --- */
 
-/* Those who failed, too: rather than they, this member may have been cut off. */
+/* Saves the members to serf/local.snapshot. Failed members are included, because this member may be
+ * the one that was cut off. */
 static void remember(struct membership *membership)
 {
     struct buffer text = {0};
@@ -317,7 +328,8 @@ static void remember(struct membership *membership)
     if (membership->left) {
         buffer_append_text(&text, "leave\n");
     }
-    if (text.size > 0) { /* Alone from the start: what is remembered may still help. */
+    /* If no other member is known, keep the old file, because its addresses may still help. */
+    if (text.size > 0) {
         buffer_printf(&text, "event-clock: %llu\n",
                       (unsigned long long)gossip_event_clock(pool_gossip(membership->pool)) - 1);
         serf_dir_write(membership->dir, SERF_FILE_MEMBERS, &text);
@@ -367,7 +379,7 @@ static void self_tell(struct membership *membership)
     own_tags(membership, &membership->self->member, &tags);
     const bool told =
         gossip_set_tags(pool_gossip(membership->pool), pool_now_us(), tags.list, tags.count);
-    assert(told); /* They are no longer than they were. */
+    assert(told); /* The tags always fit into GOSSIP_META_BYTES_MAX. */
     (void)told;
     pool_wake(membership->pool);
     entry_update(membership, membership->self, gossip_self(pool_gossip(membership->pool)));
@@ -386,7 +398,8 @@ void membership_synced(struct membership *membership)
     self_set_synced(membership, true);
 }
 
-/* Before it denies that it is dead. */
+/* Marks this member as unsynced when it reconnects. This runs before the member refutes its own
+ * failure, so the refutation already carries the tag. */
 static void on_back(void *context)
 {
     struct membership *membership = context;
@@ -425,7 +438,7 @@ void membership_bootstrapped(struct membership *membership)
     }
 }
 
-/* --- life --- */
+/* --- creation and destruction --- */
 
 static void on_alone(void *context)
 {
@@ -437,7 +450,7 @@ static void on_alone(void *context)
     }
 }
 
-/* The keys that are kept are newer than the configuration's. */
+/* Loads the gossip keys. Saved keys take precedence over `encrypt`, because they are newer. */
 static int load_keys(const struct membership *membership, const char *encrypt,
                      struct gossip_keyring *out, struct errmsg *err)
 {
@@ -487,7 +500,7 @@ static int read_networks(struct membership *membership, const struct membership_
     return 0;
 }
 
-/* `known`: addresses one after the other, each with a NUL. */
+/* Starts the pool. `known` holds `known_count` consecutive NUL-terminated addresses. */
 static int start_pool(struct membership *membership, const struct membership_options *options,
                       const char *known, size_t known_count, uint64_t event_clock,
                       struct errmsg *err)
@@ -624,7 +637,7 @@ void membership_free(struct membership *membership)
     uv_close((uv_handle_t *)&membership->timer, on_timer_closed);
 }
 
-/* --- what others ask for --- */
+/* --- operations and accessors --- */
 
 void membership_leave(struct membership *membership, void (*done)(void *context), void *context)
 {

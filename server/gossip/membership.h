@@ -1,9 +1,9 @@
 #ifndef SERVER_GOSSIP_MEMBERSHIP_H
 #define SERVER_GOSSIP_MEMBERSHIP_H
 
-/* Who is there: the servers and client agents of this datacenter, where they are, and whether they
- * are alive. A member is known by its node id; its name and address may change. Of several that
- * have one id, or one place, only the one that is alive is shown. */
+/* The members of this datacenter: its servers and client agents, their addresses, and whether they
+ * are alive. A member is identified by its node id, and its name and address may change. If several
+ * members share an id or an address, only one is visible, and a live member takes precedence. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -24,105 +24,127 @@ enum member_status {
     MEMBER_LEAVING = 2,
     MEMBER_LEFT = 3,
     MEMBER_FAILED = 4
-}; /* Serf's numbers */
+}; /* same values as in Serf */
 
-/* A tag of ours: what the catalog has of this member's services may be long past, its agent has yet
- * to say what is true now. */
+/* A tag that only Proconsul sets. It means that the member has not yet synced its services and
+ * checks, so their state in the catalog may be out of date. */
 #define MEMBER_TAG_UNSYNCED "unsynced"
 
-/* Valid until the next turn of the loop. */
+/* A member of the datacenter. A pointer to it is valid until the next event loop iteration. */
 struct member {
-    struct uuid id; /* zero: it tells none, as tools that only watch */
+    struct uuid id; /* zero if the member advertises no id, as monitoring tools do */
     char name[GOSSIP_NAME_BYTES_MAX + 1];
-    char address[64]; /* IP, without port */
+    char address[64]; /* IP address without the port */
     uint16_t serf_port;
-    uint16_t server_port; /* 0: a client, or a server of Consul's own */
+    uint16_t server_port; /* 0 for a client agent or a server that runs Consul */
     enum member_status status;
     bool self;
-    uint64_t changed_ms;       /* when its status last changed, by uv_now */
-    bool bootstrap;            /* started with -bootstrap */
-    uint32_t bootstrap_expect; /* 0 once it has Raft state */
-    bool silent;               /* it is doubted, and does not answer this server itself */
-    struct slice tags;         /* all that it tells of itself, encoded: member_tag() */
-    uint8_t versions[GOSSIP_VERSION_BYTES]; /* memberlist's least, greatest, spoken; then Serf's */
+    uint64_t changed_ms;       /* uv_now() at the last change of status */
+    bool bootstrap;            /* The server was started with -bootstrap. */
+    uint32_t bootstrap_expect; /* becomes 0 once the server has Raft state */
+    /* The member is suspected or failed, and does not respond to this server's direct pings. */
+    bool silent;
+    struct slice tags; /* encoded tags; read them with member_tag() */
+    /* Protocol versions: memberlist's minimum, maximum and current, then the same for Serf. */
+    uint8_t versions[GOSSIP_VERSION_BYTES];
 };
 
-/* The value of a tag ("build", "acls", ...); empty if there is none. Valid as the member is. */
+/* Returns the value of a tag such as "build" or "acls", or an empty slice if the member has no such
+ * tag. The result is valid as long as `member` is. */
 struct slice member_tag(const struct member *member, const char *key);
-/* Goes through all tags, in no order; `*position` begins with 0. False: there are no more. */
+/* Iterates over a member's tags in no particular order. Set `*position` to 0 before the first call.
+ * Returns false if no tags remain. The slices in `out` are valid as long as `member` is. */
 bool member_tag_next(const struct member *member, size_t *position, struct gossip_tag *out);
 
-/* The texts are borrowed for the call of membership_new, the loop and `host` for its life. */
+/* Options for membership_new(). The strings are borrowed only for that call. `loop`, `context` and
+ * `metrics` must outlive the membership. */
 struct membership_options {
     uv_loop_t *loop;
-    struct link_identity self; /* server_port 0: a client */
-    const char *bind_addr;     /* where to listen, on self.serf_port */
-    const char *const *join;   /* whom to join: "host" or "host:port", again and again */
+    struct link_identity self; /* server_port is 0 for a client agent */
+    const char *bind_addr;     /* address to listen on; the port is self.serf_port */
+    const char *const *join;   /* addresses to keep trying to join, as "host" or "host:port" */
     size_t join_count;
-    uint32_t join_interval_ms;  /* retry_interval; 0: Consul's 30 s */
-    uint32_t join_attempts_max; /* retry_max; 0: for ever */
-    const char *data_dir;       /* members and keys are remembered in its folder serf/; NULL: not */
-    bool rejoin_after_leave;    /* remember them even then */
-    bool acls;                  /* told to the others, as Consul's agents do */
+    uint32_t join_interval_ms;  /* retry_interval, or 0 for Consul's default of 30 s */
+    uint32_t join_attempts_max; /* retry_max, or 0 for no limit */
+    /* Members and keys are saved in data_dir/serf. If NULL, nothing is saved. */
+    const char *data_dir;
+    bool rejoin_after_leave; /* Rejoin the saved members even after a graceful leave. */
+    bool acls;               /* ACLs are enabled. This is advertised in a tag, as in Consul. */
     bool bootstrap;
     uint32_t bootstrap_expect;
-    struct gossip_timing timing; /* all 0: GOSSIP_TIMING_LAN */
-    uint32_t forget_failed_s;    /* reconnect_timeout; 0: Consul's 72 h */
-    const char *encrypt;         /* a key in base64; NULL: none. serf/local.keyring is better */
-    bool forget_keys;            /* disable_keyring_file */
-    bool accept_plain;           /* encrypt_verify_incoming is false */
-    bool send_plain;             /* encrypt_verify_outgoing is false */
-    const char *const *allowed;  /* networks ("10.0.0.0/8") that members may be in; none: any */
+    struct gossip_timing timing; /* all zero for GOSSIP_TIMING_LAN */
+    uint32_t forget_failed_s;    /* reconnect_timeout, or 0 for Consul's default of 72 h */
+    /* Gossip key in base64, or NULL. It is ignored if serf/local.keyring exists. */
+    const char *encrypt;
+    bool forget_keys;  /* disable_keyring_file */
+    bool accept_plain; /* set if encrypt_verify_incoming is false */
+    bool send_plain;   /* set if encrypt_verify_outgoing is false */
+    /* Networks, such as "10.0.0.0/8", from which members are accepted. An empty list allows all. */
+    const char *const *allowed;
     size_t allowed_count;
-    /* On the loop: a member joined, was forgotten, or changed its status, name, address or tags. */
+    /* Called on the event loop when a member joins, is forgotten, or changes its status, name,
+     * address or tags. */
     void (*on_change)(void *context, const struct member *member);
-    /* User events, and answers to queries. It must not call membership or pool. May be NULL. */
+    /* Called for each gossip event, including user events and query responses. It must not call
+     * membership or pool functions. May be NULL. */
     void (*on_event)(void *context, const struct gossip_event *event);
-    /* This member was cut off from all others for some seconds, or stood still, and is not any
-     * more: it may have counted as failed. May be NULL. */
+    /* Called when messages arrive again after this member was cut off or stalled for several
+     * seconds. Other members may have declared it failed in the meantime. May be NULL. */
     void (*on_back)(void *context);
-    /* Nobody could be joined, join_attempts_max times. May be NULL without those. */
+    /* Called when join_attempts_max attempts to join have failed. May be NULL. */
     void (*on_alone)(void *context);
     void *context;
-    struct metrics *metrics; /* NULL: nothing is counted */
+    struct metrics *metrics; /* NULL disables metrics */
 };
 
-/* Starts to listen and to join. */
+/* Loads the saved members and keys, listens on the gossip port and starts joining. Returns 0 and
+ * stores the membership in `out`; the caller frees it with membership_free(). Returns a negative
+ * value and fills `err` if an option is invalid, the saved keys cannot be read, or the port cannot
+ * be opened. */
 int membership_new(const struct membership_options *options, struct membership **out,
                    struct errmsg *err);
-/* Tells the others that this member leaves in order (else it counts as failed after a while).
- * done(context) comes on the loop when they know, after 13 s at the latest, and not any more once
- * membership_free was called. */
+/* Starts a graceful leave. Without one, other members mark this member as failed after it exits.
+ * done(context) is called on the event loop when the leave has been broadcast, within 13 s. It is
+ * not called after membership_free(). */
 void membership_leave(struct membership *membership, void (*done)(void *context), void *context);
-/* NULL is accepted. */
+/* Stops gossip without leaving and frees the membership. The event loop must run again to release
+ * all memory. Accepts NULL. */
 void membership_free(struct membership *membership);
 
-/* Positions change with any change of the members. This member is at 0, servers come before
- * clients. */
+/* Returns the number of visible members, including this one and those that have failed or left. */
 size_t membership_count(const struct membership *membership);
-size_t membership_server_count(const struct membership *membership); /* with this member */
+/* Returns the number of positions before the first client agent. The count always includes this
+ * member, even if it is a client. */
+size_t membership_server_count(const struct membership *membership);
+/* Returns the member at `position`, which must be less than membership_count(). This member is at
+ * 0, followed by the servers and then the clients. Any change to the members can change their
+ * positions. The membership owns the result. */
 const struct member *membership_at(const struct membership *membership, size_t position);
-/* NULL: there is none. */
+/* Returns the visible member with this node id, or NULL. The membership owns the result. */
 const struct member *membership_find(const struct membership *membership, const struct uuid *id);
+/* Returns the visible member with this name, or NULL. The membership owns the result. */
 const struct member *membership_find_name(const struct membership *membership, struct slice name);
 
-/* Asks the members at an address ("host", "host:port") to let this one in; done(context, NULL) or
- * with an error text. For /v1/agent/join. */
+/* Joins the pool through `address` ("host" or "host:port"), for /v1/agent/join. `done` is called
+ * once, with NULL on success or an error text. See pool_join() for details. */
 void membership_join(struct membership *membership, const char *address,
                      void (*done)(void *context, const char *failure), void *context);
-/* A failed member will not come back: it counts as left everywhere; `prune`: it is forgotten, too.
- * If it does come back, it is alive again. False: nobody has this name. */
+/* Marks a failed member as left throughout the pool. If `prune` is set, the member is also
+ * forgotten. A member that returns anyway becomes alive again. Returns false if no other member has
+ * this name. */
 bool membership_force_leave(struct membership *membership, struct slice name, bool prune);
 
-/* For user events, queries, keys and coordinates; pool_wake() after each change. */
+/* Returns the pool, which gives access to user events, queries, keys and coordinates. The
+ * membership owns it. Call pool_wake() after each change to its gossip core. */
 struct pool *membership_pool(struct membership *membership);
 
-/* The others are told that this member is unsynced from membership_new on, and again when it was
- * cut off (on_back); until it says here that it is not. */
+/* Removes MEMBER_TAG_UNSYNCED from this member. The tag is set at startup, and again whenever the
+ * member has been cut off (see on_back). */
 void membership_synced(struct membership *membership);
-/* This server has learned its cluster's id: servers of another one are no members. */
+/* Sets and advertises this server's cluster id. From then on, servers of other clusters are hidden
+ * and refused. */
 void membership_cluster_id(struct membership *membership, const struct uuid *id);
-/* This server has Raft state now: it expects nobody any more. */
+/* Records that this server has Raft state, and stops advertising bootstrap_expect. */
 void membership_bootstrapped(struct membership *membership);
 
 #endif

@@ -1,3 +1,5 @@
+/* Connects the gossip core to UDP and TCP sockets and a timer, and retries joins. */
+
 #include "server/gossip/pool.h"
 
 #include <assert.h>
@@ -15,35 +17,36 @@
 
 enum { READ_BYTES = 16 * 1024, BACKLOG = 511, MS_US = 1000 };
 
-/* One question and its answer over a connection. */
+/* One request and its response over a TCP connection. */
 struct exchange {
     LIST_ENTRY(exchange) entry;
     struct pool *pool;
     struct stream stream;
     struct stream_write write;
-    struct buffer sent;     /* the request that we make, or the answer that we give */
-    struct buffer received; /* the other's */
+    struct buffer sent;     /* our request or response */
+    struct buffer received; /* the peer's request or response */
     struct gossip_scan scan;
     struct gossip_address peer;
     uint64_t deadline_us;
-    struct join *join; /* which it belongs to, or NULL */
-    bool asks;         /* we have opened it */
+    struct join *join; /* the join attempt that this exchange belongs to, or NULL */
+    bool asks;         /* We opened the connection. */
 };
 
-/* An attempt to join: a name, then all addresses that it has. */
+/* An attempt to join. It resolves a host name and then contacts each of its addresses. */
 struct join {
     struct pool *pool;
     uv_getaddrinfo_t resolve;
     char address[256];
-    size_t waiting; /* exchanges under way */
-    bool quiet;     /* a known address: it may have gone long ago */
+    size_t waiting; /* number of exchanges in progress */
+    /* Do not log a failure, because the address is a saved one and may be long obsolete. */
+    bool quiet;
     bool joined;
     struct errmsg failure;
-    void (*done)(void *context, const char *failure); /* NULL: a configured address */
+    void (*done)(void *context, const char *failure); /* NULL for automatic attempts */
     void *context;
 };
 
-/* Owned texts. */
+/* A list of addresses that owns its strings. */
 struct addresses {
     char **texts;
     size_t count;
@@ -60,7 +63,7 @@ struct pool {
     uv_udp_t udp;
     uv_timer_t timer;
     struct stream_listener listener;
-    size_t handles; /* that are not closed yet, and names that are looked up */
+    size_t handles; /* number of open handles and pending name lookups */
     bool closing;
     LIST_HEAD(exchanges, exchange) exchanges;
     size_t exchange_count;
@@ -69,13 +72,13 @@ struct pool {
     struct addresses known;
     size_t known_next;
     uint32_t join_interval_ms;
-    uint32_t join_alone_ms; /* until the next attempt, if nobody is there then */
-    uint64_t join_us;       /* when configured addresses are asked next */
-    bool joined;            /* a member has told all that it knows */
-    uint64_t alone_us;      /* when on_alone is due; GOSSIP_NEVER: not any more */
-    uint64_t heard_us;      /* when anybody was heard last */
-    uint64_t failed_us;     /* when a failed attempt to join was logged last, */
-    struct errmsg failure;  /* for this reason */
+    uint32_t join_alone_ms; /* current retry interval while this member is alone */
+    uint64_t join_us;       /* time of the next attempt to join */
+    bool joined;            /* A join has succeeded, so we have received a member's full state. */
+    uint64_t alone_us;      /* when to call on_alone, or GOSSIP_NEVER */
+    uint64_t heard_us;      /* when a message last arrived from any sender */
+    uint64_t failed_us;     /* when a repeated join failure was last logged */
+    struct errmsg failure;  /* the most recently logged join failure */
     char datagram[GOSSIP_PACKET_BYTES_MAX];
 };
 
@@ -115,7 +118,7 @@ static void pool_destroy(struct pool *pool)
     free(pool);
 }
 
-/* One thing less that refers to the pool. */
+/* Drops one reference to the pool, and frees the pool if it was the last. */
 static void pool_release(struct pool *pool)
 {
     assert(pool->handles > 0);
@@ -124,7 +127,8 @@ static void pool_release(struct pool *pool)
     }
 }
 
-/* Whether a complaint that was logged at `*last_us` (0: never) is due once more. */
+/* Returns whether a message last logged at `*last_us` (0 for never) may be logged again. If so,
+ * updates `*last_us`. */
 static bool is_time_again(uint64_t *last_us)
 {
     const uint64_t now_us = pool_now_us();
@@ -197,7 +201,7 @@ static void exchange_on_close(struct stream *stream)
     pool_release(pool);
 }
 
-/* `failure` NULL: it has served its purpose. */
+/* Ends an exchange and closes its connection. `failure` is NULL if the exchange succeeded. */
 static void exchange_end(struct exchange *exchange, const char *failure)
 {
     struct pool *pool = exchange->pool;
@@ -259,7 +263,7 @@ static uv_buf_t exchange_on_alloc(struct stream *stream)
                        exchange->received.failed ? 0 : READ_BYTES);
 }
 
-/* Somebody else is heard. */
+/* Records that a message has arrived, and calls on_back if it ends a long silence. */
 static void pool_note_heard(struct pool *pool)
 {
     const uint64_t now_us = pool_now_us();
@@ -271,7 +275,7 @@ static void pool_note_heard(struct pool *pool)
     }
 }
 
-/* The other's message is whole. */
+/* Processes the peer's message once it has been received completely. */
 static void exchange_turn(struct exchange *exchange)
 {
     struct pool *pool = exchange->pool;
@@ -320,7 +324,7 @@ static const struct stream_handlers exchange_handlers = {.on_connect = exchange_
                                                          .on_read = exchange_on_read,
                                                          .on_close = exchange_on_close};
 
-/* NULL: there are too many, or there is no memory. */
+/* Returns NULL if there are too many exchanges, the pool is closing, or memory runs out. */
 static struct exchange *exchange_new(struct pool *pool)
 {
     struct exchange *exchange = pool->exchange_count >= POOL_EXCHANGES_MAX || pool->closing
@@ -337,7 +341,7 @@ static struct exchange *exchange_new(struct pool *pool)
     return exchange;
 }
 
-/* Opens a connection and says `request`. */
+/* Opens a connection and sends `request`. Returns false if no exchange could be created. */
 static bool exchange_ask(struct pool *pool, const struct gossip_address *to, struct slice request,
                          struct join *join)
 {
@@ -398,7 +402,7 @@ static void join_finish(struct join *join)
     if (join->waiting > 0) {
         return;
     }
-    /* A new reason is told at once. */
+    /* Log a new kind of failure immediately, and a repeated one at most once per POOL_REPEAT_MS. */
     if (!join->joined && join->done == NULL && !join->quiet &&
         (strcmp(pool->failure.text, join->failure.text) != 0 || is_time_again(&pool->failed_us))) {
         pool->failure = join->failure;
@@ -411,9 +415,10 @@ static void join_finish(struct join *join)
     free(join);
 }
 
-/* Whether nobody else needs to be asked at an address. This member itself counts: its own address
- * may be among those that all are given. Another one's ping may come before this member has joined:
- * then that one is known, but not what it knows. */
+/* Returns whether joining through `address` is unnecessary because a live member has that address.
+ * This member counts too, because the configured list often includes its own address. Until a join
+ * has succeeded, other members do not count: we may know one from an incoming message without
+ * having its full state. */
 static bool pool_has_address(const struct pool *pool, const struct gossip_address *address)
 {
     if (!pool->joined) {
@@ -437,7 +442,7 @@ static void join_on_resolved(uv_getaddrinfo_t *resolve, int status, struct addri
     struct buffer request = {0};
     size_t count = 0;
 
-    join->waiting = 1; /* until all are asked */
+    join->waiting = 1; /* Keeps the join from finishing before the loop below has ended. */
     (void)errmsg_set(&join->failure, 0, "%s",
                      status < 0 ? uv_strerror(status) : "too many connections");
     for (struct addrinfo *at = found; at != NULL && count < POOL_ADDRESSES_MAX && !pool->closing;
@@ -476,7 +481,8 @@ static void join_start(struct pool *pool, const char *address, const struct join
         }
         return;
     }
-    /* The usual case, again and again: it need not wake a worker. */
+    /* Usually the address is numeric and belongs to a live member. Detect that here to avoid waking
+     * a resolver thread on every retry. */
     if (how->done == NULL && stream_address(host, port, &numeric) == 0) {
         const struct gossip_address known = address_from_socket((const struct sockaddr *)&numeric);
 
@@ -506,8 +512,9 @@ void pool_join(struct pool *pool, const char *address,
     join_start(pool, address, &(struct join){.done = done, .context = context});
 }
 
-/* Configured addresses are always asked: two pools that were cut apart find each other so. Known
- * ones help a member that is alone, whatever its configuration says. */
+/* Starts the join attempts that are due. Configured addresses are always retried, so that the two
+ * halves of a partitioned pool find each other again. Saved addresses are tried only while this
+ * member is alone. */
 static void pool_join_all(struct pool *pool, uint64_t now_us)
 {
     const bool alone = gossip_alive(pool->gossip) == 1 || !pool->joined;
@@ -533,7 +540,7 @@ static void pool_join_all(struct pool *pool, uint64_t now_us)
     }
     pool->join_us =
         now_us + (uint64_t)MS_US * (alone ? pool->join_alone_ms : pool->join_interval_ms);
-    if (alone) { /* By half, at least as often as the configuration says. */
+    if (alone) { /* Back off by 50%, but never beyond retry_interval or POOL_JOIN_ALONE_MS_MAX. */
         const uint32_t most_ms = pool->join_interval_ms < POOL_JOIN_ALONE_MS_MAX
                                      ? pool->join_interval_ms
                                      : POOL_JOIN_ALONE_MS_MAX;
@@ -543,7 +550,7 @@ static void pool_join_all(struct pool *pool, uint64_t now_us)
     }
 }
 
-/* --- datagrams and time --- */
+/* --- datagrams and the timer --- */
 
 static void pool_on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *out)
 {
@@ -600,7 +607,7 @@ void pool_wake(struct pool *pool)
     }
 }
 
-/* --- what the core asks for --- */
+/* --- callbacks of the gossip core --- */
 
 static void pool_on_send(void *context, const struct gossip_address *to, struct slice packet)
 {
@@ -609,7 +616,8 @@ static void pool_on_send(void *context, const struct gossip_address *to, struct 
     const uv_buf_t part = uv_buf_init((char *)(uintptr_t)packet.data, (unsigned)packet.size);
 
     address_to_socket(to, &address);
-    (void)uv_udp_try_send(&pool->udp, &part, 1, (struct sockaddr *)&address); /* or it is lost */
+    /* An error counts as packet loss. */
+    (void)uv_udp_try_send(&pool->udp, &part, 1, (struct sockaddr *)&address);
 }
 
 static void pool_on_call(void *context, const struct gossip_address *to, struct slice request)
@@ -637,7 +645,7 @@ static const char *pool_on_newcomer(void *context, const struct gossip_member *n
     return pool->refuse(pool->context, newcomer);
 }
 
-/* --- life --- */
+/* --- creation and destruction --- */
 
 static void pool_on_closed(uv_handle_t *handle)
 {
@@ -667,7 +675,7 @@ static int pool_listen(struct pool *pool, const char *bind_addr, uint16_t port, 
         rc = stream_listen(&pool->listener, pool->loop, (struct sockaddr *)&address, BACKLOG);
     } else {
         pool->handles--;
-        pool->listener.context = NULL; /* never opened */
+        pool->listener.context = NULL; /* Tells pool_free() that the listener was never opened. */
     }
     return rc == 0 ? 0
                    : errmsg_set(err, rc, "failed to listen for gossip on %s:%u: %s", bind_addr,

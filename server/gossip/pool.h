@@ -1,9 +1,9 @@
 #ifndef SERVER_GOSSIP_POOL_H
 #define SERVER_GOSSIP_POOL_H
 
-/* The gossip protocol (gossip.h) on sockets: UDP and TCP on one port, on the loop. Keeps this
- * member in its pool: addresses to join that no living member has are asked again and again, so
- * that neither a late start nor a long cut leaves two pools where there should be one. */
+/* Runs the gossip core (gossip.h) on the event loop, with UDP and TCP on one port. The pool keeps
+ * retrying every join address that does not belong to a live member. As a result, neither a late
+ * start nor a long network partition leaves the cluster split into two pools. */
 
 #include <uv.h>
 
@@ -11,52 +11,68 @@
 #include "server/gossip/core/gossip.h"
 
 enum {
-    POOL_EXCHANGES_MAX = 512,                   /* connections at one time */
-    POOL_EXCHANGE_BYTES_MAX = 64 * 1024 * 1024, /* received and not yet whole, of all of them */
-    POOL_ADDRESSES_MAX = 64,                    /* that one name may have */
-    POOL_JOIN_MS = 30 * 1000,                   /* between attempts to join, */
-    POOL_JOIN_ALONE_MS = 1000,                  /* and while nobody is there: at first, */
-    POOL_JOIN_ALONE_MS_MAX = 8000,              /* and after many in vain */
-    POOL_KNOWN_ASKED = 3,                       /* of the known addresses, in each attempt */
-    POOL_SILENCE_MS = 3000,     /* without a word: the others may soon hold this member for dead */
-    POOL_REPEAT_MS = 60 * 1000, /* a complaint */
+    POOL_EXCHANGES_MAX = 512, /* Maximum number of concurrent gossip TCP connections. */
+    /* Maximum total size of partly received messages on all gossip connections. */
+    POOL_EXCHANGE_BYTES_MAX = 64 * 1024 * 1024,
+    POOL_ADDRESSES_MAX = 64,   /* Maximum number of IP addresses tried for one host name. */
+    POOL_JOIN_MS = 30 * 1000,  /* default interval between attempts to join */
+    POOL_JOIN_ALONE_MS = 1000, /* initial interval between attempts while this member is alone */
+    /* Maximum interval between attempts to join while this member is alone. */
+    POOL_JOIN_ALONE_MS_MAX = 8000,
+    POOL_KNOWN_ASKED = 3, /* number of saved addresses tried in each attempt */
+    /* After receiving nothing for this long, this member may be declared dead by the others. */
+    POOL_SILENCE_MS = 3000,
+    POOL_REPEAT_MS = 60 * 1000, /* interval at which the same join failure is logged again */
 };
 
 struct pool;
 
-/* Texts and tags are borrowed for pool_new, the loop and `host` for the pool's life. */
+/* Options for pool_new(). The strings and tags are borrowed only for that call. `loop` and
+ * `context` must outlive the pool. */
 struct pool_options {
     uv_loop_t *loop;
-    struct gossip_options gossip; /* seed, nonce and host are the pool's */
-    const char *bind_addr;        /* where to listen, on gossip.address.port */
-    const char *const *join;      /* "host" or "host:port" */
+    struct gossip_options gossip; /* The pool sets the seed, nonce and callbacks itself. */
+    const char *bind_addr;        /* address to listen on; the port is gossip.address.port */
+    const char *const *join;      /* addresses to join, as "host" or "host:port" */
     size_t join_count;
-    const char *const *known; /* "ip:port" of former members: asked while nobody is there */
+    const char *const *known; /* "ip:port" of former members, tried while this member is alone */
     size_t known_count;
-    uint32_t join_interval_ms;       /* retry_interval; 0: POOL_JOIN_MS */
-    uint32_t join_attempts_max;      /* retry_max: so many intervals without anybody; 0: for ever */
-    void (*on_alone)(void *context); /* these have passed; NULL without join_attempts_max */
+    uint32_t join_interval_ms; /* retry_interval, or 0 for POOL_JOIN_MS */
+    /* retry_max: the number of intervals to wait for another member, or 0 for no limit. */
+    uint32_t join_attempts_max;
+    /* Called once if this member is still alone after join_attempts_max intervals. May be NULL if
+     * join_attempts_max is 0. */
+    void (*on_alone)(void *context);
     void (*on_event)(void *context, const struct gossip_event *event);
-    /* Somebody is heard after POOL_SILENCE_MS without a word: this member was cut off, or stood
-     * still. It comes before the core hears it, and may change the core. May be NULL. */
+    /* Called when a message arrives after POOL_SILENCE_MS of silence, which means that this member
+     * was cut off or stalled. It runs before the core processes the message, and it may modify the
+     * core. May be NULL. */
     void (*on_back)(void *context);
-    /* As in struct gossip_callbacks. */
+    /* See gossip_callbacks.refuse. */
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
     void *context;
 };
 
+/* Creates a gossip core, listens on UDP and TCP, and starts joining. Returns 0 and stores the pool
+ * in `out`; the caller frees it with pool_free(). On failure, returns a negative libuv error code
+ * and fills `err`. */
 int pool_new(const struct pool_options *options, struct pool **out, struct errmsg *err);
-/* Is silent from now on; its memory goes in a later turn of the loop. NULL is accepted. */
+/* Closes the sockets without leaving the pool. The memory is freed in a later event loop iteration.
+ * Accepts NULL. */
 void pool_free(struct pool *pool);
 
-/* The core, to look in and to change it: `now_us` is pool_now_us(). After a change call
- * pool_wake(). */
+/* Returns the gossip core, which the pool owns. Pass pool_now_us() as `now_us` to its functions,
+ * and call pool_wake() after modifying it. */
 struct gossip *pool_gossip(struct pool *pool);
+/* Returns the monotonic time, in microseconds, that the gossip core uses. */
 uint64_t pool_now_us(void);
+/* Reschedules the pool's timer for the core's next deadline. Call it after modifying the core. */
 void pool_wake(struct pool *pool);
 
-/* Asks the members at an address to let this one in. done(context, NULL) when one has, else with
- * the last reason; not from inside this function. */
+/* Joins the pool through `address` ("host" or "host:port"), which is borrowed for the call. `done`
+ * is called once: with NULL if any of the host's IP addresses accepted the join, or otherwise with
+ * the last error, which is valid only during the callback. If the address is invalid or the lookup
+ * cannot start, `done` is called before this function returns. */
 void pool_join(struct pool *pool, const char *address,
                void (*done)(void *context, const char *failure), void *context);
 

@@ -1,3 +1,5 @@
+/* Reads and writes the files in data_dir/serf. */
+
 #include "server/gossip/serf_dir.h"
 
 #include <errno.h>
@@ -13,6 +15,7 @@
 
 #define LOG_MODULE "agent.gossip"
 
+/* Maximum length of the path of a file in data_dir/serf. */
 enum { PATH_BYTES_MAX = 4096 };
 
 static const char *const names[SERF_FILES] = {"local.snapshot", "local.keyring"};
@@ -22,10 +25,10 @@ struct serf_dir {
     char path[PATH_BYTES_MAX - 64];
     uv_work_t work;
     bool working;
-    bool orphaned;                     /* free it when all is written */
-    struct buffer waiting[SERF_FILES]; /* empty: nothing */
-    enum serf_file file;               /* which the worker writes, */
-    struct buffer content;             /* and what */
+    bool orphaned;                     /* Free this struct once all pending writes have finished. */
+    struct buffer waiting[SERF_FILES]; /* pending content of each file; empty if there is none */
+    enum serf_file file;               /* the file that the worker thread is writing */
+    struct buffer content;             /* the content that the worker thread is writing */
     int failed_errno;
 };
 
@@ -37,7 +40,8 @@ static void file_path(const struct serf_dir *dir, enum serf_file file, const cha
 
 /* --- reading --- */
 
-/* Returns 0 or an errno; appends at most `bytes_max`. */
+/* Appends the file's content to `out`. Returns 0 or an errno value, which is EFBIG if the file is
+ * larger than `bytes_max`. */
 static int file_read(const struct serf_dir *dir, enum serf_file file, size_t bytes_max,
                      struct buffer *out)
 {
@@ -64,11 +68,12 @@ static int file_read(const struct serf_dir *dir, enum serf_file file, size_t byt
         out->size += (size_t)count;
         left -= (size_t)count;
     }
-    (void)close(fd); /* Nothing was written. */
+    (void)close(fd); /* A read-only descriptor has no data to lose. */
     return rc;
 }
 
-/* The address of a line "alive: NAME IP:PORT": behind the last blank, names may have some. */
+/* Returns the address in a line "alive: NAME IP:PORT". It follows the last space, because the name
+ * may contain spaces. */
 static struct slice line_address(struct slice line)
 {
     const char *blank = line.size == 0 ? NULL : memrchr(line.data, ' ', line.size);
@@ -77,7 +82,7 @@ static struct slice line_address(struct slice line)
                          : slice_from(blank + 1, (size_t)(line.data + line.size - blank - 1));
 }
 
-/* 0 if it is none. */
+/* Parses a decimal number. Returns 0 if the text is not a number or is too large. */
 static uint64_t number_of(struct slice text)
 {
     uint64_t number = 0;
@@ -91,8 +96,8 @@ static uint64_t number_of(struct slice text)
     return number;
 }
 
-/* Consul appends lines: who is alive at the end counts. Each member is written once for each time
- * that it came back; an address that is asked twice does no harm. */
+/* Consul appends a line to this file each time a member becomes alive, so an address can appear
+ * several times. Duplicates are harmless and are not removed. */
 size_t serf_dir_read_members(const struct serf_dir *dir, bool after_leave, struct buffer *out,
                              uint64_t *event_clock)
 {
@@ -116,7 +121,8 @@ size_t serf_dir_read_members(const struct serf_dir *dir, bool after_leave, struc
             buffer_append_char(out, '\0');
             count++;
         } else if (slice_starts_with(line, SLICE_LITERAL("event-clock: "))) {
-            *event_clock = number_of(address) + 1; /* The file has the last one's. */
+            /* The file stores the time of the last event, not the next one. */
+            *event_clock = number_of(address) + 1;
         }
     }
     buffer_deinit(&text);
@@ -200,13 +206,13 @@ static int file_write(const struct serf_dir *dir, enum serf_file file, struct sl
         rc = errno;
     }
     if (rc != 0) {
-        (void)unlink(temporary); /* If it stays, the next one replaces it. */
+        (void)unlink(temporary); /* If this fails, the next write overwrites the file. */
         return rc;
     }
     const int folder = open(dir->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     rc = folder < 0 || fsync(folder) != 0 ? errno : 0;
     if (folder >= 0) {
-        (void)close(folder); /* Nothing was written through it. */
+        (void)close(folder); /* A read-only descriptor has no data to lose. */
     }
     return rc;
 }
@@ -233,7 +239,7 @@ static void dir_on_done(uv_work_t *work, int status)
 {
     struct serf_dir *dir = work->data;
 
-    (void)status; /* Never cancelled. */
+    (void)status; /* The work is never cancelled. */
     if (dir->failed_errno != 0) {
         log_write(LOG_ERROR, LOG_MODULE, "cannot write %s/%s: %s", dir->path, names[dir->file],
                   strerror(dir->failed_errno));
@@ -265,7 +271,7 @@ static void dir_pump(struct serf_dir *dir)
 
 void serf_dir_write(struct serf_dir *dir, enum serf_file file, struct buffer *content)
 {
-    if (!content->failed) { /* Without memory the old file stays. */
+    if (!content->failed) { /* If memory ran out while building the content, keep the old file. */
         buffer_deinit(&dir->waiting[file]);
         dir->waiting[file] = *content;
         *content = (struct buffer){0};
@@ -287,7 +293,7 @@ void serf_dir_write_keys(struct serf_dir *dir, const struct gossip_keyring *keyr
     serf_dir_write(dir, SERF_FILE_KEYS, &text);
 }
 
-/* --- life --- */
+/* --- creation and destruction --- */
 
 int serf_dir_new(uv_loop_t *loop, const char *data_dir, struct serf_dir **out, struct errmsg *err)
 {

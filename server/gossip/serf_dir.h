@@ -1,9 +1,10 @@
 #ifndef SERVER_GOSSIP_SERF_DIR_H
 #define SERVER_GOSSIP_SERF_DIR_H
 
-/* What a member keeps in data_dir/serf over a restart, in Consul's files and forms, so that either
- * program goes on where the other has stopped: whom it knew (local.snapshot), and its keys
- * (local.keyring). Files are written by workers, each as a whole: a crash leaves the old one. */
+/* The files in data_dir/serf, which survive a restart: local.snapshot lists the known members, and
+ * local.keyring holds the gossip keys. Both use Consul's formats, so either program can continue
+ * from the other's files. A worker thread replaces each file atomically, so a crash leaves the old
+ * version intact. */
 
 #include <stdbool.h>
 #include <uv.h>
@@ -13,7 +14,9 @@
 #include "server/gossip/core/keyring.h"
 
 enum {
-    SERF_DIR_MEMBERS_BYTES_MAX = 16 * 1024 * 1024, /* Consul compacts its file at 128 KiB */
+    /* Maximum size of serf/local.snapshot that is read. Consul compacts the file at 128 KiB. */
+    SERF_DIR_MEMBERS_BYTES_MAX = 16 * 1024 * 1024,
+    /* Maximum size of serf/local.keyring. */
     SERF_DIR_KEYS_BYTES_MAX = 64 * 1024,
 };
 
@@ -21,23 +24,29 @@ enum serf_file { SERF_FILE_MEMBERS, SERF_FILE_KEYS, SERF_FILES };
 
 struct serf_dir;
 
-/* Makes the folder. */
+/* Creates data_dir/serf if it does not exist. Returns 0 and stores a handle in `out`, which the
+ * caller frees with serf_dir_free(). Returns -1 and fills `err` on failure. */
 int serf_dir_new(uv_loop_t *loop, const char *data_dir, struct serf_dir **out, struct errmsg *err);
-/* What was to be written is written still. NULL is accepted. */
+/* Frees the handle once all pending writes have finished. Accepts NULL. */
 void serf_dir_free(struct serf_dir *dir);
 
-/* Appends the addresses ("ip:port", each with a NUL) of those who were alive, and returns how many.
- * None if this member has left since; `after_leave`: even then (rejoin_after_leave).
- * `event_clock`: the next user event's, unchanged if it is not known. Of a damaged file, what can
- * be read. */
+/* Reads local.snapshot, appends the members' addresses to `out` as NUL-terminated "ip:port"
+ * strings, and returns their number. Addresses saved before a graceful leave are omitted unless
+ * `after_leave` (rejoin_after_leave) is set. Stores the Lamport time of the next user event in
+ * `event_clock` if the file records it. Never fails: it skips invalid lines and treats an
+ * unreadable file as empty. */
 size_t serf_dir_read_members(const struct serf_dir *dir, bool after_leave, struct buffer *out,
                              uint64_t *event_clock);
-/* A file that is there and cannot be read is an error: without the right key nobody is reached.
- * `out` has no keys if there is no file. */
+/* Reads local.keyring into `out`, which is left empty if the file does not exist. Returns 0 on
+ * success. Returns -1 and fills `err` if the file is unreadable or invalid, because the agent
+ * cannot reach any member without the right key. */
 int serf_dir_read_keys(const struct serf_dir *dir, struct gossip_keyring *out, struct errmsg *err);
 
-/* Writes a file; takes what `content` holds. Of several that wait only the last is written. */
+/* Replaces a file in the background. Takes over the memory of `content` and leaves the buffer
+ * empty. If several writes to one file are pending, only the last is performed. A write error is
+ * logged. */
 void serf_dir_write(struct serf_dir *dir, enum serf_file file, struct buffer *content);
+/* Saves a copy of `keyring` to local.keyring in the background, using serf_dir_write(). */
 void serf_dir_write_keys(struct serf_dir *dir, const struct gossip_keyring *keyring);
 
 #endif

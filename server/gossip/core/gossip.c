@@ -1,4 +1,4 @@
-/* The core's life, its timers, and what the host asks for. */
+/* Creates and frees the gossip core, runs its timers, and implements its accessors. */
 
 #include "server/gossip/core/gossip.h"
 
@@ -8,18 +8,19 @@
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
-    META_TAGS = 0xff, /* the first byte of tags: a map follows */
+    META_TAGS = 0xff, /* First byte of the encoded tags. A MessagePack map follows. */
     FORGET_FAILED_S = 72 * 3600,
 };
 
-/* What 1.8.7 says of itself: memberlist's least, greatest and spoken version, then Serf's. */
+/* The protocol versions that Consul 1.8.7 advertises: memberlist's minimum, maximum and current
+ * version, then the same three for Serf. */
 static const uint8_t VERSIONS[GOSSIP_VERSION_BYTES] = {1, 5, 2, 2, 5, 4};
 
-/* --- small things --- */
+/* --- helpers --- */
 
 uint64_t gossip_random(struct gossip *gossip, uint64_t below)
 {
-    /* SplitMix64: small, and good enough to choose members by. */
+    /* SplitMix64 is small, and its quality is sufficient for choosing members. */
     uint64_t mixed = gossip->random += 0x9e3779b97f4a7c15U;
 
     assert(below > 0);
@@ -56,7 +57,8 @@ void gossip_tell(struct gossip *gossip, enum gossip_event_type type,
 
 bool gossip_address_from(struct slice ip, uint32_t port, struct gossip_address *out)
 {
-    static const char mapped[12] = {[10] = (char)0xff, [11] = (char)0xff}; /* IPv4 in IPv6 */
+    /* prefix of an IPv4-mapped IPv6 address */
+    static const char mapped[12] = {[10] = (char)0xff, [11] = (char)0xff};
 
     if ((ip.size != 4 && ip.size != 16) || port == 0 || port > UINT16_MAX) {
         return false;
@@ -81,7 +83,7 @@ bool gossip_address_equal(const struct gossip_address *a, const struct gossip_ad
 
 /* --- tags --- */
 
-/* Replaces this member's tags. False: they are too long, or there is no memory. */
+/* Replaces this member's tags. Returns false if they are too long or memory runs out. */
 static bool tags_store(struct gossip_member *self, const struct gossip_tag *tags, size_t tag_count)
 {
     struct buffer meta = {0};
@@ -148,7 +150,7 @@ bool gossip_set_tags(struct gossip *gossip, uint64_t now_us, const struct gossip
     return true;
 }
 
-/* --- life --- */
+/* --- creation and destruction --- */
 
 struct gossip *gossip_new(const struct gossip_options *options, uint64_t now_us)
 {
@@ -181,7 +183,9 @@ struct gossip *gossip_new(const struct gossip_options *options, uint64_t now_us)
         gossip->due_us[i] = GOSSIP_NEVER;
     }
     gossip->query_salt = gossip_random(gossip, UINT64_MAX);
-    gossip->number = (uint32_t)gossip->query_salt; /* so that nobody can answer for others */
+    /* Ping sequence numbers start at a random value, so that an attacker cannot guess them and
+     * forge acks. */
+    gossip->number = (uint32_t)gossip->query_salt;
     gossip->self = gossip_member_add(gossip, options->name);
     if (gossip->self == NULL ||
         !tags_store(&gossip->self->shown, options->tags, options->tag_count)) {
@@ -215,10 +219,10 @@ void gossip_free(struct gossip *gossip)
     free(gossip);
 }
 
-/* --- time --- */
+/* --- timers --- */
 
-/* The process or its machine stood still. What others have said meanwhile still waits to be
- * received: their silence counts for nothing. */
+/* Compensates for a stall of the process or its machine. Messages that arrived during the stall are
+ * still unread, so the delay must not count against other members. */
 static void excuse_silence(struct gossip *gossip, uint64_t late_us)
 {
     gossip->probe.target = NULL;
@@ -244,7 +248,7 @@ void gossip_tick(struct gossip *gossip, uint64_t now_us)
     }
     for (size_t i = 0; i < TIMERS; i++) {
         if (gossip->due_us[i] <= now_us) {
-            gossip->due_us[i] = GOSSIP_NEVER; /* Each sets its next time itself. */
+            gossip->due_us[i] = GOSSIP_NEVER; /* Each handler schedules its own next run. */
             run[i](gossip);
         }
     }
@@ -260,7 +264,7 @@ uint64_t gossip_deadline_us(const struct gossip *gossip)
     return deadline_us;
 }
 
-/* --- looking in --- */
+/* --- accessors --- */
 
 size_t gossip_count(const struct gossip *gossip)
 {

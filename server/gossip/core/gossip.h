@@ -1,22 +1,25 @@
 #ifndef SERVER_GOSSIP_CORE_GOSSIP_H
 #define SERVER_GOSSIP_CORE_GOSSIP_H
 
-/* Gossip as Consul 1.8's agents speak it on the LAN port: memberlist finds out who is alive
- * (SWIM with Lifeguard), Serf adds leaving in order, user events and queries. This is the protocol
- * alone: no socket, no clock, no randomness but the seeded generator, no global state. The same
- * calls give the same outputs, so that a simulator can run thousands of members in one process.
+/* The gossip protocol that Consul 1.8 agents speak on the LAN port. It has two layers: memberlist
+ * detects which members are alive (SWIM with Lifeguard), and Serf adds graceful leaves, user events
+ * and queries.
  *
- * The host's duties:
- *  1. pass every datagram of the port to gossip_receive(), and call gossip_tick() no later than
- *     gossip_deadline_us();
- *  2. collect what an accepted connection sends until gossip_scan_stream() finds it whole, pass it
- *     to gossip_serve(), write the answer, close. One connection carries one exchange, of at most
- *     GOSSIP_STREAM_MS;
- *  3. do what the functions of `struct gossip_callbacks` ask for. They are called while the core
- * works: they must not call the core.
+ * This module, the gossip core, contains only the protocol. It has no sockets, no clock and no
+ * global state, and its only source of randomness is a seeded generator. The same calls therefore
+ * always produce the same outputs, and a simulator can run thousands of members in one process.
  *
- * Times are microseconds of a monotonic clock, never less than in the call before. Whatever cannot
- * be read is counted and dropped. No function keeps a slice that it was given. */
+ * The caller must:
+ * - Pass every datagram received on the port to gossip_receive().
+ * - Call gossip_tick() no later than gossip_deadline_us().
+ * - Read from each accepted connection until gossip_scan_stream() reports a complete message, pass
+ *   the message to gossip_serve(), write the response and close the connection. A connection
+ *   carries one exchange and lasts at most GOSSIP_STREAM_MS.
+ * - Implement `struct gossip_callbacks`. The callbacks run inside the core's functions, so they
+ *   must not call back into the core.
+ *
+ * Times are microseconds on a monotonic clock and must not decrease between calls. Malformed input
+ * is counted and dropped. No function retains a slice that is passed to it. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -28,11 +31,16 @@
 #include "server/gossip/core/keyring.h"
 
 enum {
+    /* Maximum length of a member's name. */
     GOSSIP_NAME_BYTES_MAX = 128,
-    GOSSIP_META_BYTES_MAX = 512,  /* the tags, encoded */
-    GOSSIP_EVENT_BYTES_MAX = 512, /* name and payload of a user event, encoded */
+    GOSSIP_META_BYTES_MAX = 512, /* Maximum size of a member's encoded tags. */
+    /* Maximum combined size of a user event's name and encoded payload. */
+    GOSSIP_EVENT_BYTES_MAX = 512,
+    /* Maximum number of members, including those that have failed or left. */
     GOSSIP_MEMBERS_MAX = 128 * 1024,
+    /* Maximum size of a received gossip datagram. */
     GOSSIP_PACKET_BYTES_MAX = 65535,
+    /* Maximum size of a gossip message received over TCP. */
     GOSSIP_STREAM_BYTES_MAX = 20 * 1024 * 1024,
     GOSSIP_STREAM_MS = 10000,
     GOSSIP_VERSION_BYTES = 6,
@@ -43,47 +51,54 @@ enum {
 
 struct gossip_address {
     uint8_t ip[16];
-    uint8_t ip_size; /* 4 or 16; 0: none */
+    uint8_t ip_size; /* 4 or 16, or 0 if there is no address */
     uint16_t port;
 };
 
+/* Returns whether both the IP addresses and the ports are equal. */
 bool gossip_address_equal(const struct gossip_address *a, const struct gossip_address *b);
 
-/* What an operator sees (`consul members`). Serf's numbers. */
+/* A member's status as `consul members` shows it. The values are the same as Serf's. */
 enum gossip_status { GOSSIP_ALIVE = 1, GOSSIP_LEAVING, GOSSIP_LEFT, GOSSIP_FAILED };
 
-/* Valid until the next call that changes the core. */
+/* A member of the pool. The pointer and its slices are valid until the next call that modifies the
+ * core. */
 struct gossip_member {
     struct slice name;
-    struct slice meta; /* the tags as they are sent: read them with gossip_tag() */
+    struct slice meta; /* encoded tags; read them with gossip_tag() */
     struct gossip_address address;
-    uint8_t versions[GOSSIP_VERSION_BYTES]; /* memberlist's least, greatest, spoken; then Serf's */
+    /* Protocol versions: memberlist's minimum, maximum and current, then the same for Serf. */
+    uint8_t versions[GOSSIP_VERSION_BYTES];
     enum gossip_status status;
     uint32_t incarnation;
-    uint64_t changed_us; /* when it last became alive, or ceased to be */
-    /* With gossip_options.observe, while it is suspected or failed: this member has asked it
-     * itself, by datagrams and over TCP, for 2.5 s and in vain. Whoever calls it dead need not be
-     * right. */
+    uint64_t changed_us; /* time of the last change of status */
+    /* True if the member is suspected or failed and has not responded for 2.5 s to our own pings
+     * over UDP and TCP. This gives first-hand evidence, because other members' reports may be
+     * wrong. Only set when gossip_options.observe is true. */
     bool silent;
 };
 
 enum gossip_event_type {
-    GOSSIP_EVENT_JOINED = 1, /* member: is alive, for the first time or again */
-    GOSSIP_EVENT_UPDATED,    /* member: has other tags, or another address, or is about to leave */
-    GOSSIP_EVENT_FAILED,     /* member */
-    GOSSIP_EVENT_LEFT,       /* member: left in order, or an operator has given it up */
-    GOSSIP_EVENT_REAPED,     /* member: is forgotten after this call */
-    /* name, address, reason: a stranger says that it is that member, and is not believed. Told once
-     * a minute, for as long as it speaks. */
+    GOSSIP_EVENT_JOINED = 1, /* `member` is alive, for the first time or again. */
+    /* `member` has changed its tags or address, or has announced or withdrawn a leave. */
+    GOSSIP_EVENT_UPDATED,
+    GOSSIP_EVENT_FAILED, /* `member` has failed. */
+    GOSSIP_EVENT_LEFT,   /* `member` left gracefully or was removed by force-leave. */
+    GOSSIP_EVENT_REAPED, /* `member` will be forgotten when the callback returns. */
+    /* The node `name` at `address` was refused for `reason`. The event repeats once a minute for as
+     * long as the node keeps trying. */
     GOSSIP_EVENT_REFUSED,
-    GOSSIP_EVENT_USER,     /* name, payload, ltime: a user event, told once */
-    GOSSIP_EVENT_RESPONSE, /* name (who answers, once), payload, ltime: to gossip_query() */
-    GOSSIP_EVENT_KEYRING,  /* the key ring has changed: store gossip_keyring() */
-    GOSSIP_EVENT_GONE,     /* gossip_leave() is over: the process may end */
-    GOSSIP_EVENT_OBSERVED, /* member: `silent` has changed */
+    /* A user event with `name`, `payload` and `ltime` has arrived. Each is reported once. */
+    GOSSIP_EVENT_USER,
+    /* The member `name` has responded with `payload` to the gossip_query() identified by `ltime`.
+     * Each member's response is reported once. */
+    GOSSIP_EVENT_RESPONSE,
+    GOSSIP_EVENT_KEYRING, /* The keyring has changed. The caller should persist gossip_keyring(). */
+    GOSSIP_EVENT_GONE,    /* gossip_leave() has finished, and the process may exit. */
+    GOSSIP_EVENT_OBSERVED, /* The `silent` field of `member` has changed. */
 };
 
-/* Valid during the call that tells it. */
+/* An event passed to gossip_callbacks.tell. It is valid only during that call. */
 struct gossip_event {
     enum gossip_event_type type;
     const struct gossip_member *member;
@@ -96,18 +111,21 @@ struct gossip_event {
 
 struct gossip_callbacks {
     void *context;
-    /* Sends a datagram. It may be lost: an error needs no answer, it counts as silence. */
+    /* Sends a datagram. Errors need not be reported, because the protocol tolerates lost
+     * datagrams. */
     void (*send)(void *context, const struct gossip_address *to, struct slice packet);
-    /* Connects to `to`, writes `request`, passes the answer to gossip_answer(). If anything fails,
-     * nobody needs to know. */
+    /* Connects to `to`, writes `request` and passes the response to gossip_answer(). Errors need
+     * not be reported. */
     void (*call)(void *context, const struct gossip_address *to, struct slice request);
+    /* Reports an event. */
     void (*tell)(void *context, const struct gossip_event *event);
-    /* Why whoever says that it is alive is none of this pool (valid until the next call); NULL: it
-     * is. May be NULL. */
+    /* Decides whether a node that announces itself as alive may be a member. Returns NULL to accept
+     * the node, or the reason for refusing it, which must stay valid until the next call. This
+     * callback may be NULL. */
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
 };
 
-/* Consul's gossip_lan: the same in all members. */
+/* Consul's gossip_lan settings. They must be the same on all members. */
 struct gossip_timing {
     uint32_t probe_interval_ms;
     uint32_t probe_timeout_ms;
@@ -124,108 +142,140 @@ struct gossip_tag {
     struct slice value;
 };
 
-/* Borrowed for gossip_new(). */
+/* Options for gossip_new(), which borrows them only for the call. */
 struct gossip_options {
     struct slice name;
-    struct gossip_address address; /* where others reach this member */
-    /* Consul needs role, dc, segment, id, vsn, vsn_min, vsn_max, build, of servers port, too. Who
-     * differs in dc or segment, or has our id, is refused. */
+    struct gossip_address address; /* address at which others reach this member */
+    /* Consul requires the tags role, dc, segment, id, vsn, vsn_min, vsn_max and build, and also
+     * port for servers. The core refuses a node that has a different dc or segment, or the same id
+     * as this member. */
     const struct gossip_tag *tags;
     size_t tag_count;
     struct gossip_timing timing;
-    bool observe; /* ask whoever is suspected oneself: gossip_member.silent */
-    /* gossip_event_clock() of its last life: events since then are told, however late. 0: unknown,
-     * then those from before it joins are not. */
+    bool observe; /* Probe suspected members directly; the result is in gossip_member.silent. */
+    /* The value of gossip_event_clock() before the last restart. User events fired since then are
+     * still delivered, however old they are. If the value is 0 (unknown), events fired before this
+     * member joins are not delivered. */
     uint64_t event_clock;
-    uint32_t forget_failed_s;           /* reconnect_timeout; 0: Consul's 72 h */
-    struct gossip_keyring keyring;      /* without keys gossip is plain */
-    bool accept_plain;                  /* encrypt_verify_incoming is false */
-    bool send_plain;                    /* encrypt_verify_outgoing is false */
-    uint8_t nonce[KEYRING_NONCE_BYTES]; /* random, so that no two members ever use the same one */
+    uint32_t forget_failed_s;      /* reconnect_timeout, or 0 for Consul's default of 72 h */
+    struct gossip_keyring keyring; /* If it is empty, gossip is not encrypted. */
+    bool accept_plain;             /* set if encrypt_verify_incoming is false */
+    bool send_plain;               /* set if encrypt_verify_outgoing is false */
+    /* Initial encryption nonce. It must be random, so that no two members use the same one. */
+    uint8_t nonce[KEYRING_NONCE_BYTES];
     uint64_t seed;
     struct gossip_callbacks callbacks;
 };
 
 struct gossip;
 
-/* Returns owned; free with gossip_free. NULL: no memory, or name or tags are empty or too long. */
+/* Creates a gossip core whose only member is this node. The caller owns the result and frees it
+ * with gossip_free(). Returns NULL if memory runs out, if the name is empty or too long, or if the
+ * tags are too long. */
 struct gossip *gossip_new(const struct gossip_options *options, uint64_t now_us);
-void gossip_free(struct gossip *gossip); /* NULL is accepted */
+/* Frees the core and all of its members without notifying the rest of the pool. Accepts NULL. */
+void gossip_free(struct gossip *gossip);
 
+/* Runs the timers that are due. If the call is more than a probe timeout late, the core assumes
+ * that the process stalled and does not count the delay against other members. */
 void gossip_tick(struct gossip *gossip, uint64_t now_us);
+/* Returns the time at which gossip_tick() must next be called. Any call that modifies the core can
+ * change this time. */
 uint64_t gossip_deadline_us(const struct gossip *gossip);
 
+/* Processes one untrusted datagram. A datagram that cannot be decrypted or parsed is counted and
+ * dropped. */
 void gossip_receive(struct gossip *gossip, uint64_t now_us, const struct gossip_address *from,
                     struct slice packet);
 
-/* How far a stream has been looked through; all zero at its start. */
+/* The progress of gossip_scan_stream() on one connection. Initialize it to zero. */
 struct gossip_scan {
     size_t at;
-    uint64_t values; /* MessagePack values that are still to come */
-    size_t tail;     /* bytes behind them */
+    uint64_t values; /* number of MessagePack values still expected */
+    size_t tail;     /* number of bytes expected after those values */
     bool in_nodes;
 };
-/* Whether the message that a connection has sent so far is whole: a plain one does not say how long
- * it is. Costs no more than the bytes that came since the last call. */
+/* Returns whether `received`, which holds all bytes read from a connection so far, contains a
+ * complete message. Scanning is necessary because an unencrypted message does not state its length.
+ * Each call resumes where the previous one stopped. */
 bool gossip_scan_stream(struct gossip_scan *scan, struct slice received);
-/* Answers a request that came over a connection: appends to `answer`, which stays empty if there is
- * nothing to say. */
+/* Processes a request received over TCP and appends the response to `answer`. A malformed or
+ * refused request gets an error message as its response. Nothing is appended if no response is
+ * due. */
 void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_address *from,
                   struct slice request, struct buffer *answer);
 
-/* Appends the request that joins the pool of whoever it is sent to. Pass the answer to
- * gossip_answer(). */
+/* Appends a join request to `request`. The caller sends it over TCP to any member of the pool and
+ * passes the response to gossip_answer(). Sets `request->failed` if memory runs out. */
 void gossip_join(struct gossip *gossip, struct buffer *request);
-/* Takes the answer to a request. False: it was refused, or cannot be read; `err` says why. */
+/* Processes the response to a request sent over TCP. Returns false and fills `err` if either side
+ * refused the other or the response is malformed. */
 bool gossip_answer(struct gossip *gossip, uint64_t now_us, struct slice answer, struct errmsg *err);
 
-/* Tells the others that this member leaves. Go on as before until GOSSIP_EVENT_GONE, 3 to 13 s. */
+/* Starts a graceful leave. The caller must keep running the core until GOSSIP_EVENT_GONE, which
+ * takes 3 to 13 s unless this member is alone. Repeated calls have no effect. */
 void gossip_leave(struct gossip *gossip, uint64_t now_us);
-/* Gives up a failed member: it counts as left everywhere. `prune`: it is forgotten, too. False:
- * unknown. */
+/* Marks a failed member as left throughout the pool. If `prune` is set, the member is also
+ * forgotten. Returns false if the name is unknown or is this member's own. */
 bool gossip_force_leave(struct gossip *gossip, uint64_t now_us, struct slice name, bool prune);
-/* False: they are too long; nothing has changed. */
+/* Replaces this member's tags with a copy of `tags` and broadcasts them. Returns false and changes
+ * nothing if they exceed GOSSIP_META_BYTES_MAX or memory runs out. */
 bool gossip_set_tags(struct gossip *gossip, uint64_t now_us, const struct gossip_tag *tags,
                      size_t tag_count);
-/* Sends a user event to all, this member included. False: it is too long. */
+/* Sends a user event to all members, including this one. Returns false if `name` and `payload`
+ * together exceed GOSSIP_EVENT_BYTES_MAX. */
 bool gossip_fire(struct gossip *gossip, uint64_t now_us, struct slice name, struct slice payload);
-/* The ltime of the next user event, as far as it has heard. */
+/* Returns the Lamport time of the next user event, based on the events that this member has
+ * seen. */
 uint64_t gossip_event_clock(const struct gossip *gossip);
-/* Asks all members, this one included; returns the query's ltime, by which its responses are known.
- * `timeout_ms`: how long they should answer; `relay_factor`: through how many others, too, up to 5.
- */
+/* Sends a query to all members, including this one. Returns the query's Lamport time, which
+ * identifies its responses in GOSSIP_EVENT_RESPONSE. `timeout_ms` tells the members how long they
+ * have to respond. Each member also relays its response through `relay_factor` other members, at
+ * most 5. */
 uint64_t gossip_query(struct gossip *gossip, uint64_t now_us, struct slice name,
                       struct slice payload, uint32_t timeout_ms, uint32_t relay_factor);
 
-/* Looking in. Members come in no order; they include those who failed or left. */
+/* Returns the number of positions that gossip_at() accepts. The count includes members that have
+ * failed or left. */
 size_t gossip_count(const struct gossip *gossip);
-/* NULL: no more than a name is known yet. */
+/* Returns the member at `position`, which must be less than gossip_count(). Members are in no
+ * particular order. Returns NULL if only the member's name is known so far. The core owns the
+ * result. */
 const struct gossip_member *gossip_at(const struct gossip *gossip, size_t position);
+/* Returns this member, which the core owns. Never returns NULL. */
 const struct gossip_member *gossip_self(const struct gossip *gossip);
-size_t gossip_alive(const struct gossip *gossip); /* how many, this one included */
+/* Returns the number of members that are alive or suspected, including this member itself. */
+size_t gossip_alive(const struct gossip *gossip);
+/* Returns the member with this name, or NULL if there is none. The core owns the result. */
 const struct gossip_member *gossip_find(const struct gossip *gossip, struct slice name);
-/* The value of a tag; empty if there is none. */
+/* Returns the value of a tag, or an empty slice if the member has no such tag. The result points
+ * into `member->meta`. */
 struct slice gossip_tag(const struct gossip_member *member, const char *key);
-/* Goes through all tags; `*position` begins with 0. False: there are no more. */
+/* Iterates over a member's tags. Set `*position` to 0 before the first call. Returns false if no
+ * tags remain or they are malformed. The slices in `out` point into `member->meta`. */
 bool gossip_tag_next(const struct gossip_member *member, size_t *position, struct gossip_tag *out);
+/* Returns the current keyring, which the core owns. Key queries from other members can change
+ * it. */
 const struct gossip_keyring *gossip_keyring(const struct gossip *gossip);
 
-/* Where this member is in the network, in seconds (Vivaldi): the round trip to another one takes
- * about the distance of both vectors, plus both heights. */
+/* A member's Vivaldi network coordinate, in seconds. The round-trip time between two members is
+ * approximately the distance between their vectors plus both heights. */
 struct gossip_coordinate {
     double vector[GOSSIP_DIMENSIONS];
     double error;
     double adjustment;
     double height;
 };
+/* Returns this member's current coordinate, which the core owns. */
 const struct gossip_coordinate *gossip_coordinate(const struct gossip *gossip);
 
 struct gossip_counters {
-    uint64_t received; /* datagrams and streams */
-    uint64_t dropped;  /* of them, or of the messages in them: could not be read */
-    uint64_t sent;     /* datagrams */
+    uint64_t received; /* datagrams and TCP messages received */
+    uint64_t dropped;  /* messages discarded because they were malformed or refused */
+    uint64_t sent;     /* datagrams sent */
     uint64_t sent_bytes;
 };
+/* Returns the totals since gossip_new(). The core owns the result. */
 const struct gossip_counters *gossip_counters(const struct gossip *gossip);
 
 #endif

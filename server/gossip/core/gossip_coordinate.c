@@ -1,5 +1,5 @@
-/* Where members are in the network: each ack's round trip pulls this member's coordinate nearer to
- * the other's, or pushes it away (Vivaldi, as Serf tunes it). Seconds everywhere. */
+/* Maintains this member's network coordinate (Vivaldi, with Serf's parameters). The round-trip time
+ * of each ack moves the coordinate towards or away from the sender's. All values are in seconds. */
 
 #include <math.h>
 
@@ -7,11 +7,13 @@
 
 enum { COORDINATE_VERSION = 1, FIELDS = 4 };
 
+/* Upper bound and initial value of a coordinate's error estimate. */
 static const double ERROR_MAX = 1.5;
 static const double HEIGHT_MIN = 10e-6;
+/* Round-trip times longer than this many seconds are ignored. */
 static const double ROUND_TRIP_MAX = 10;
-static const double TUNING = 0.25; /* how far one measurement moves error and place */
-static const double GRAVITY = 150; /* the pull to the origin: small within this distance */
+static const double TUNING = 0.25; /* how much one sample changes the error and the position */
+static const double GRAVITY = 150; /* The pull towards the origin is small within this distance. */
 
 void gossip_coordinate_init(struct gossip_coordinate *coordinate)
 {
@@ -78,7 +80,8 @@ bool gossip_coordinate_read(struct slice payload, struct gossip_coordinate *out)
     return !reader.failed && count >= FIELDS && dimensions == GOSSIP_DIMENSIONS;
 }
 
-/* The length of a - b; `unit` gets its direction, a random one if there is none. */
+/* Returns the length of a - b and stores its direction in `unit`. The direction is random if the
+ * two points coincide. */
 static double direction(struct gossip *gossip, const double *a, const double *b, double *unit)
 {
     double square = 0;
@@ -103,7 +106,7 @@ static double direction(struct gossip *gossip, const double *a, const double *b,
     return distance;
 }
 
-/* Moves `own` by `force` seconds away from `other`. */
+/* Moves `own` away from `other` by `force` seconds. */
 static void move(struct gossip *gossip, struct gossip_coordinate *own,
                  const struct gossip_coordinate *other, double force)
 {
@@ -119,7 +122,8 @@ static void move(struct gossip *gossip, struct gossip_coordinate *own,
     }
 }
 
-/* The middle one of the last three, so that one late ack says nothing. */
+/* Records a round-trip time and returns the median of the last three in seconds, so that a single
+ * late ack has no effect. */
 static double round_trip_filter(struct gossip_peer *member, uint64_t round_trip_us)
 {
     uint32_t *last = member->round_trips_us;
@@ -171,7 +175,7 @@ void gossip_coordinate_learn(struct gossip *gossip, struct gossip_peer *member,
     for (size_t i = 0; i < GOSSIP_DIMENSIONS; i++) {
         sum += own.vector[i];
     }
-    if (isfinite(sum)) { /* Else the other's numbers were absurd. */
+    if (isfinite(sum)) { /* Discard the update if the other member sent absurd values. */
         gossip->coordinate = own;
     }
 }

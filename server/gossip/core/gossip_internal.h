@@ -1,19 +1,19 @@
 #ifndef SERVER_GOSSIP_CORE_GOSSIP_INTERNAL_H
 #define SERVER_GOSSIP_CORE_GOSSIP_INTERNAL_H
 
-/* The core's state, and what its files do for each other. Each file has one idea:
- *  gossip.c             life, timers, what the host calls
- *  gossip_message.c     the messages, field by field
- *  gossip_packet.c      datagrams: wrappings taken off, messages and news packed together
- *  gossip_table.c       the members, by name and in random order
- *  gossip_queue.c       news that is waiting to be passed on
- *  gossip_probe.c       who answers? (SWIM)
- *  gossip_reach.c       do those answer this member who are called dead?
- *  gossip_state.c       alive, suspect, dead: what becomes of what is heard (SWIM, Lifeguard)
- *  gossip_sync.c        streams: two members tell each other all they know
- *  gossip_serf.c        leaving in order, user events
- *  gossip_query.c       questions to all, and the answers that Consul needs
- *  gossip_coordinate.c  where members are in the network (Vivaldi) */
+/* The state of the gossip core and the functions that its files share:
+ * - gossip.c: creation, timers and accessors
+ * - gossip_message.c: encoding and decoding of messages
+ * - gossip_packet.c: unwrapping and assembly of datagrams
+ * - gossip_table.c: the member table
+ * - gossip_queue.c: the queue of broadcasts
+ * - gossip_probe.c: failure detection (SWIM)
+ * - gossip_reach.c: direct pings to suspected and failed members
+ * - gossip_state.c: the alive, suspect and dead states (SWIM, Lifeguard)
+ * - gossip_sync.c: TCP messages and the push/pull exchange of the full state
+ * - gossip_serf.c: graceful leaves and user events
+ * - gossip_query.c: Serf queries and the responses that Consul needs
+ * - gossip_coordinate.c: network coordinates (Vivaldi) */
 
 #include <sys/queue.h>
 
@@ -21,103 +21,122 @@
 #include "server/gossip/core/gossip_message.h"
 
 enum {
-    MS = 1000, /* microseconds */
+    MS = 1000, /* microseconds per millisecond */
     SECOND = 1000 * MS,
-    HEALTH_MAX = 7, /* the worst */
+    HEALTH_MAX = 7, /* Worst value of Lifeguard's local health score. */
+    /* Maximum number of confirmations that shorten a suspicion. */
     CONFIRMATIONS_MAX = 2,
-    UNKNOWN_MAX = 4096, /* members of which only the name was heard */
-    REFUSED_MAX = 16,   /* strangers that are told of within a minute */
-    RELAYS_MAX = 256,   /* indirect pings that this member helps with at one time */
-    RECENT_MAX = 512,   /* events, and queries, that are known again */
-    TRANSMITS_MAX = 64, /* of one piece of news; 4 x log10 of any pool is less */
-    QUEUE_MAX = 16384,  /* pieces of news that wait */
-    PACKET_ROOM = 1400, /* bytes of a datagram, sealed: fits any Ethernet */
-    PART_BYTES = 2,     /* what each part of a compound costs beside itself */
-    PARTS_MAX = 127,    /* memberlist 0.2 misreads more */
+    UNKNOWN_MAX = 4096, /* Maximum number of members of which only the name is known. */
+    REFUSED_MAX = 16,   /* Maximum number of refused nodes reported per minute. */
+    RELAYS_MAX = 256,   /* Maximum number of concurrent indirect pings made for other members. */
+    /* Number of user events, and separately of queries, remembered to detect duplicates. */
+    RECENT_MAX = 512,
+    /* Maximum number of transmissions of one broadcast. It exceeds 4 x log10(members) for any
+     * pool. */
+    TRANSMITS_MAX = 64,
+    QUEUE_MAX = 16384, /* Maximum number of queued broadcasts. */
+    /* Size in bytes up to which a datagram is filled, including encryption. It fits into an
+     * Ethernet frame. */
+    PACKET_ROOM = 1400,
+    PART_BYTES = 2, /* overhead of each part of a compound message */
+    /* Maximum number of parts in a compound message. memberlist 0.2 misreads more. */
+    PARTS_MAX = 127,
 };
 
-/* --- the members --- */
+/* --- members --- */
 
-/* memberlist's view; gossip_member.status is Serf's. */
+/* A member's state in memberlist. Its status in Serf is gossip_member.status. */
 enum state {
     STATE_ALIVE = 0,
     STATE_SUSPECT = 1,
     STATE_DEAD = 2,
     STATE_LEFT = 3,
-    STATE_UNKNOWN, /* no more than its name was heard, in an intent that was faster than `alive` */
+    /* Only the name is known, from a join or leave intent that arrived before the `alive`
+     * message. */
+    STATE_UNKNOWN,
 };
 
-/* Lifeguard: the more members confirm a suspicion, the sooner it becomes a death. */
+/* A suspicion that a member has failed. The more members confirm it, the sooner the member is
+ * declared dead (Lifeguard). */
 struct suspicion {
     uint64_t start_us;
     uint64_t due_us;
-    uint32_t wanted; /* confirmations that shorten it to the least time */
-    uint32_t count;  /* accusers */
-    /* Hashes of their names; the first does not confirm. */
+    uint32_t wanted; /* number of confirmations that reduce the timeout to its minimum */
+    uint32_t count;  /* number of entries in `reporters` */
+    /* Hashes of the names of the members that reported the suspicion. The first report does not
+     * count as a confirmation. */
     uint64_t reporters[1 + CONFIRMATIONS_MAX];
 };
 
 struct gossip_peer {
-    struct gossip_member shown; /* owns name and tags */
-    struct gossip_peer *next;   /* in its bucket */
-    size_t position;            /* in gossip->members */
+    struct gossip_member shown; /* public view of the member; owns the name and the tags */
+    struct gossip_peer *next;   /* next member in the same hash bucket */
+    size_t position;            /* index in gossip->members */
     enum state state;
-    uint64_t ltime;         /* of the newest intent about it */
-    struct broadcast *news; /* the newest alive, suspect or dead about it, while that waits */
+    uint64_t ltime; /* Lamport time of the newest join or leave intent for this member */
+    /* the queued alive, suspect or dead broadcast about this member, or NULL */
+    struct broadcast *news;
     struct suspicion suspicion;
-    uint64_t answered_us; /* observed: when it last answered this member, or came under doubt, */
-    uint64_t ask_us;      /* when it is asked next, */
-    uint32_t asked;       /* and how often it was, since then */
-    uint32_t round_trips_us[3]; /* of its last acks; 0: none */
-    uint64_t response_ltime;    /* of the newest query of ours that it has responded to, */
-    uint64_t responses;         /* and a bit for each one before, that one's the lowest */
-    uint32_t left_in_sync;      /* gossip->syncs when a push/pull called it left */
-    bool doubtful;              /* dead, says this member, which heard from nobody then */
-    bool prune;                 /* to be forgotten as soon as it has left */
+    /* When the member last responded to a direct ping, or when direct pings began. */
+    uint64_t answered_us;
+    uint64_t ask_us; /* time of the next direct ping, or 0 if the member is not being pinged */
+    uint32_t asked;  /* number of direct pings since answered_us */
+    uint32_t round_trips_us[3]; /* round-trip times of the last three acks; 0 if unused */
+    uint64_t response_ltime;    /* Lamport time of our newest query to which the member responded */
+    /* Bit n is set if the member responded to the query with Lamport time response_ltime - n. */
+    uint64_t responses;
+    /* value of gossip->syncs when a push/pull last listed the member as left */
+    uint32_t left_in_sync;
+    /* The member was declared dead while this node was receiving nothing from anyone. */
+    bool doubtful;
+    bool prune; /* Forget the member as soon as it has left. */
 };
 
-/* --- news --- */
+/* --- broadcasts --- */
 
-/* In the order in which they are sent. */
+/* The kinds of broadcast, from highest to lowest priority. */
 enum topic { TOPIC_MEMBER, TOPIC_INTENT, TOPIC_QUERY, TOPIC_EVENT, TOPICS };
 
 struct broadcast {
     TAILQ_ENTRY(broadcast) entry;
-    struct broadcast **owner; /* points here until this is dropped; NULL: nobody's */
+    /* Optional pointer that refers to this broadcast. It is set to NULL when the broadcast is
+     * freed. */
+    struct broadcast **owner;
     enum topic topic;
-    uint32_t sent; /* how often */
+    uint32_t sent; /* number of transmissions so far */
     size_t size;
     char bytes[];
 };
 TAILQ_HEAD(broadcasts, broadcast);
 
-/* Events or queries that were seen, so that none is taken twice. */
+/* A user event or query that has been seen. It is remembered so that duplicates can be ignored. */
 struct recent {
     uint64_t ltime;
     uint64_t hash;
-    struct slice bytes; /* of events: owned, a list of one MESSAGE_EVENTS_ONE */
+    /* For user events, an owned, encoded list that holds one MESSAGE_EVENTS_ONE. */
+    struct slice bytes;
 };
 struct recents {
-    struct recent *ring; /* RECENT_MAX of them, once there was one */
+    struct recent *ring; /* RECENT_MAX entries, allocated on first use */
     uint64_t total;
-    uint64_t forgotten_ltime; /* what is older, or as old, may have been seen */
+    uint64_t forgotten_ltime; /* Messages up to this Lamport time are treated as already seen. */
 };
 
-/* --- the rest --- */
+/* --- probes, timers and the core itself --- */
 
 struct probe {
-    struct gossip_peer *target; /* NULL: none under way */
+    struct gossip_peer *target; /* NULL if no probe is in progress */
     uint32_t number;
     uint64_t sent_us;
-    bool helped;  /* others and TCP have been asked */
-    bool reached; /* over TCP */
+    bool helped;  /* The indirect pings and the TCP ping have been sent. */
+    bool reached; /* The target responded to the TCP ping. */
     uint32_t nacks_wanted;
     uint32_t nacks;
 };
 
-/* An indirect ping of another member. */
+/* An indirect ping that this member performs for another member. */
 struct relay {
-    uint32_t number; /* our ping's; 0: this place is free */
+    uint32_t number; /* sequence number of our ping, or 0 if the slot is free */
     uint32_t asker_number;
     struct gossip_address asker;
     uint64_t due_us;
@@ -140,7 +159,7 @@ enum timer {
 
 enum leave_stage { LEAVE_NONE, LEAVE_INTENT, LEAVE_DEAD, LEAVE_LINGER, LEAVE_GONE };
 
-/* The datagram that is being put together. */
+/* The datagram that is being assembled. */
 struct outgoing {
     size_t count;
     uint16_t sizes[PARTS_MAX];
@@ -162,52 +181,58 @@ struct gossip {
     struct gossip_counters counters;
 
     struct gossip_peer *self;
-    struct gossip_peer **members; /* in random order: it is the order of the probes */
+    /* All members in random order, which is also the order in which they are probed. */
+    struct gossip_peer **members;
     size_t member_count;
     size_t member_capacity;
-    struct gossip_peer **buckets; /* a power of two, 0 at first */
+    struct gossip_peer **buckets; /* hash table by name; bucket_count is 0 or a power of two */
     size_t bucket_count;
-    size_t alive_count; /* alive or suspect, this one included: all sums use it */
+    /* Number of alive or suspected members, including this one. All formulas use this as the size
+     * of the pool. */
+    size_t alive_count;
     size_t failed_count;
     size_t unknown_count;
 
     struct broadcasts queue[TOPICS][TRANSMITS_MAX];
     size_t queue_count;
-    uint64_t spread_us; /* when news was last sent for its own sake */
-    bool newcomer;      /* what is being heard is news to this member alone */
+    uint64_t spread_us; /* when the gossip timer last sent broadcasts */
+    /* Set while this member is alone and merges a push/pull. The rest of the pool already has that
+     * state, so it is not broadcast again. */
+    bool newcomer;
     struct outgoing out;
-    struct buffer scratch; /* for one message, never kept over a call */
-    struct buffer packet;  /* and for what is made of it */
+    struct buffer scratch; /* temporary buffer for encoding one message */
+    struct buffer packet;  /* temporary buffer for assembling one datagram */
 
-    /* Strangers of whom the host was told: hashes, and when they may be told of again. */
+    /* Recently reported refusals: a hash of each, and the time when it may be reported again. */
     struct {
         uint64_t hash;
         uint64_t until_us;
     } refused[REFUSED_MAX];
-    uint64_t grown_us; /* since when new members are counted */
-    uint32_t grown;    /* how many came since then */
-    bool sealed;       /* what is being heard came from somebody who has the key */
+    uint64_t grown_us; /* start of the period in which new members are counted */
+    uint32_t grown;    /* number of new members since grown_us */
+    bool sealed;       /* The message being processed was encrypted with a key in our keyring. */
 
-    bool claimed;    /* this member has insisted on its name against another address */
-    uint32_t health; /* 0: well; Lifeguard's awareness */
-    uint32_t number; /* of the last ping */
+    bool claimed;    /* This member has already defended its name against another address. */
+    uint32_t health; /* Lifeguard's local health score; 0 means healthy */
+    uint32_t number; /* sequence number of the last ping */
     size_t probe_next;
     struct probe probe;
     struct relay relays[RELAYS_MAX];
 
     enum leave_stage leave;
-    uint64_t leave_us;                        /* when the stage ends at the latest */
-    struct broadcast *own_intent;             /* while it waits */
-    uint64_t clock, event_clock, query_clock; /* Lamport's */
+    uint64_t leave_us;            /* deadline of the current leave stage */
+    struct broadcast *own_intent; /* this member's queued join or leave intent, or NULL */
+    uint64_t clock, event_clock, query_clock; /* Lamport clocks */
     struct recents events, queries;
-    bool knows_events; /* it has been a member: events that it did not hear of are news */
+    /* This node has been a member before, so it delivers any user events that it missed. */
+    bool knows_events;
     uint64_t query_salt;
-    uint64_t heard_us;    /* when anything came last, from whomever, */
-    uint64_t returned_us; /* and when it did after a long silence */
+    uint64_t heard_us;    /* when a message last arrived from any sender */
+    uint64_t returned_us; /* when a message last arrived after a long silence */
     uint32_t syncs;
-    uint64_t synced_us; /* when this member last asked another one for all it knows */
-    uint32_t came;      /* members that have joined since */
-    uint32_t newcomers; /* unknown suspects in what another one tells */
+    uint64_t synced_us; /* when this member last started a push/pull */
+    uint32_t came;      /* number of members that have joined since synced_us */
+    uint32_t newcomers; /* number of unknown suspected members in the push/pull being merged */
 
     struct gossip_coordinate coordinate;
     double adjustments[20];
@@ -215,8 +240,10 @@ struct gossip {
 };
 
 /* gossip.c */
-uint64_t gossip_random(struct gossip *gossip, uint64_t below);              /* 0 to below - 1 */
-void gossip_wake(struct gossip *gossip, enum timer timer, uint64_t due_us); /* then or before */
+/* Returns a value from 0 to below - 1. */
+uint64_t gossip_random(struct gossip *gossip, uint64_t below);
+/* Schedules `timer` for `due_us`, unless it is already due earlier. */
+void gossip_wake(struct gossip *gossip, enum timer timer, uint64_t due_us);
 void gossip_tell(struct gossip *gossip, enum gossip_event_type type,
                  const struct gossip_peer *member);
 uint64_t gossip_hash(struct slice text);
@@ -224,52 +251,57 @@ bool gossip_address_from(struct slice ip, uint32_t port, struct gossip_address *
 struct slice gossip_address_ip(const struct gossip_address *address);
 
 /* gossip_packet.c */
-/* Puts a message into the datagram that gossip_send() ends. */
+/* Adds a message to the datagram that the next gossip_send() sends. */
 void gossip_put(struct gossip *gossip, enum message_type type, const struct message *message);
-void gossip_put_serf(struct gossip *gossip, struct slice message); /* already encoded */
-/* Adds what fits of the news, and sends. `news` false: only what was put. So it must be for all who
- * need not be members: a few bytes with a forged sender must not send him many. */
+/* The same for an encoded Serf message. */
+void gossip_put_serf(struct gossip *gossip, struct slice message);
+/* Sends the assembled datagram. If `news` is set, queued broadcasts fill the remaining space.
+ * `news` must be false if the recipient may not be a member. Otherwise a small request with a
+ * forged sender address could be used for an amplification attack. */
 void gossip_send(struct gossip *gossip, const struct gossip_address *to, bool news);
-/* Appends `plain` sealed, with the next nonce; `extra` as in keyring_seal(). */
+/* Encrypts `plain` with the next nonce and appends the result. See keyring_seal() for `extra`. */
 void gossip_seal(struct gossip *gossip, struct slice plain, struct slice extra, struct buffer *out);
-/* Takes off CRC and compression. The result borrows from `message` or from `inflated`. */
+/* Removes the CRC and compression layers. The result points into `message` or `inflated`. */
 bool gossip_unwrap(struct slice message, size_t bytes_max, struct buffer *inflated,
                    struct slice *out);
 
 /* gossip_table.c */
 struct gossip_peer *gossip_member_find(const struct gossip *gossip, struct slice name);
-/* By the lower half of the hash of its name. */
+/* Finds a member by the low 32 bits of the hash of its name. */
 struct gossip_peer *gossip_member_find_hash(const struct gossip *gossip, uint32_t hash);
-/* Whether that member lives there, as far as is known. */
+/* Returns whether the named member is alive or suspected and has this address. */
 bool gossip_member_is_at(const struct gossip *gossip, struct slice name,
                          const struct gossip_address *address);
-/* Adds an unknown one. NULL: no memory, or the name does not do. */
+/* Adds a member in STATE_UNKNOWN. Returns NULL if the name is empty or too long, the table is full,
+ * or memory runs out. */
 struct gossip_peer *gossip_member_add(struct gossip *gossip, struct slice name);
 void gossip_member_remove(struct gossip *gossip, struct gossip_peer *member);
-/* Up to `wanted` random members that are alive or suspect; never this one nor `except`. */
+/* Picks up to `wanted` random members that are alive or suspected, other than this member and
+ * `except`. Returns how many it stored in `out`. */
 size_t gossip_member_pick(struct gossip *gossip, size_t wanted, const struct gossip_peer *except,
                           struct gossip_peer **out);
 void gossip_member_shuffle(struct gossip *gossip);
 void gossip_table_deinit(struct gossip *gossip);
 
 /* gossip_queue.c */
-/* Passes `bytes` on to all. `owner` (may be NULL) points to the broadcast while that waits; what it
- * pointed to is replaced. */
+/* Queues `bytes` for broadcast to all members. If `owner` is not NULL, the new broadcast replaces
+ * the one in `*owner`, and `*owner` refers to the new one for as long as it is queued. */
 void gossip_spread(struct gossip *gossip, enum topic topic, struct slice bytes,
                    struct broadcast **owner);
 void gossip_spread_message(struct gossip *gossip, enum topic topic, enum message_type type,
                            const struct message *message, struct broadcast **owner);
-/* Puts as much news into the datagram as fits. */
+/* Adds as many queued broadcasts to the outgoing datagram as fit. */
 void gossip_queue_fill(struct gossip *gossip);
-void gossip_queue_drop(struct gossip *gossip, struct broadcast *broadcast); /* NULL is accepted */
+void gossip_queue_drop(struct gossip *gossip, struct broadcast *broadcast); /* Accepts NULL. */
 void gossip_queue_tick(struct gossip *gossip);
 void gossip_queue_clear(struct gossip *gossip);
 
 /* gossip_probe.c */
-/* Pings a member, and says in the same datagram what is held against it. */
+/* Sends a ping together with a suspect message about the recipient, so that the recipient can
+ * refute it. */
 void gossip_ask(struct gossip *gossip, const struct message *about, const struct gossip_address *to,
                 uint32_t number);
-/* Pings a member, and says what all hold against it. */
+/* Pings a member. If the member is suspected, dead or leaving, the same datagram tells it so. */
 void gossip_ask_member(struct gossip *gossip, const struct gossip_peer *member, uint32_t number);
 void gossip_ask_stream(struct gossip *gossip, const struct gossip_peer *member, uint32_t number);
 void gossip_probe_tick(struct gossip *gossip);
@@ -282,30 +314,35 @@ void gossip_hear_ack(struct gossip *gossip, const struct message *ack);
 void gossip_hear_nack(struct gossip *gossip, const struct message *nack);
 
 /* gossip_reach.c */
-/* To be called when it may have come under doubt, or out of it. */
+/* Starts or stops direct pings to a member. Call it whenever the member's state changes. */
 void gossip_observe(struct gossip *gossip, struct gossip_peer *member);
 void gossip_observe_tick(struct gossip *gossip);
-/* An ack that answers none of the regular probes. */
+/* Handles an ack that does not belong to a regular probe. */
 void gossip_reach_ack(struct gossip *gossip, uint32_t number);
 void gossip_reconnect_tick(struct gossip *gossip);
-/* A probe had no answer at all: asks around whether anybody is there, until something is heard. */
+/* Starts pinging random members until any message arrives. It is called when nothing at all was
+ * received during a probe. */
 void gossip_seek(struct gossip *gossip);
 void gossip_seek_tick(struct gossip *gossip);
-/* To be called for all that comes, before it is read. */
+/* Records that a message has arrived. Call it before processing each message. */
 void gossip_heard(struct gossip *gossip);
 bool gossip_is_alone(const struct gossip *gossip);
-/* Whether this member alone called it dead, while it was cut off: others know better. */
+/* Returns whether this node declared the member dead while it was itself cut off. Such a decision
+ * is probably wrong and must not be passed on. */
 bool gossip_is_mistaken(const struct gossip *gossip, const struct gossip_peer *member);
 
 /* gossip_state.c */
-/* All that an `alive` and its like say of a member; borrows from it. */
+/* Returns a message that describes the member, for use as `alive` or in a push/pull. The result
+ * borrows from `member`. */
 struct message gossip_message_about(const struct gossip_peer *member);
 void gossip_refuse(struct gossip *gossip, struct slice name, const struct gossip_address *address,
                    const char *reason);
-/* Why whoever an `alive` speaks of does not belong here, and tells it; NULL: it does. */
+/* Returns NULL if the node in an `alive` message may be a member. Otherwise reports the refusal and
+ * returns the reason. */
 const char *gossip_refusal(struct gossip *gossip, const struct message *alive);
 void gossip_hear_alive(struct gossip *gossip, const struct message *alive);
-/* What this member held against it was wrong: nobody else needs to know. */
+/* Marks a member as alive again after this node wrongly suspected it or declared it dead. Nothing
+ * is broadcast. */
 void gossip_member_revive(struct gossip *gossip, struct gossip_peer *member);
 void gossip_hear_suspect(struct gossip *gossip, const struct message *suspect);
 void gossip_hear_dead(struct gossip *gossip, const struct message *dead);
@@ -314,31 +351,34 @@ void gossip_member_become(struct gossip *gossip, struct gossip_peer *member, enu
                           enum gossip_status status);
 void gossip_health_change(struct gossip *gossip, int change);
 void gossip_suspicion_tick(struct gossip *gossip);
-/* Lets all suspicions last longer. */
+/* Extends all suspicions by `us` microseconds. */
 void gossip_suspicion_extend(struct gossip *gossip, uint64_t us);
 
 /* gossip_sync.c */
-/* Has the host open a connection for one exchange. */
+/* Sends a message over a new TCP connection, using the `call` callback. */
 void gossip_call(struct gossip *gossip, const struct gossip_address *to, enum message_type type,
                  const struct message *message);
 void gossip_sync_tick(struct gossip *gossip);
-/* Asks another member for all it knows, at a random time `within_ms`, but not twice a second. */
+/* Schedules a push/pull at a random time within `within_ms`, but at least one second after the
+ * previous one. */
 void gossip_sync_soon(struct gossip *gossip, uint32_t within_ms);
-/* The same, where a stranger may be the cause: the larger the pool, the later. */
+/* Schedules a push/pull because an update may have been missed. An untrusted sender can trigger
+ * this, so the delay grows with the size of the pool. */
 void gossip_sync_missed(struct gossip *gossip);
 
 /* gossip_serf.c */
 void gossip_hear_serf(struct gossip *gossip, struct slice message);
-/* Tells all that `member` joins (MESSAGE_JOIN) or leaves. */
+/* Broadcasts an intent for `member`. `type` is MESSAGE_JOIN or MESSAGE_LEAVE. */
 void gossip_intend(struct gossip *gossip, enum message_type type, struct gossip_peer *member,
                    bool prune);
 void gossip_state_write(const struct gossip *gossip, struct buffer *out);
 void gossip_state_merge(struct gossip *gossip, struct slice state, bool join);
-/* Notes an event or query. False: it was seen, or is so old that it may have been. */
+/* Records a user event or query. Returns false if it was already seen, if it is too old to tell, or
+ * if memory runs out. */
 bool gossip_recent_add(struct recents *recents, uint64_t ltime, uint64_t hash, struct slice bytes);
 void gossip_recent_deinit(struct recents *recents);
-/* Moves a clock past `ltime`. False: it is so far ahead that nobody can have said it in good faith.
- */
+/* Advances a Lamport clock past `ltime`. Returns false if `ltime` is so far ahead that it must be
+ * forged. */
 bool gossip_clock_see(uint64_t *clock, uint64_t ltime);
 void gossip_leave_tick(struct gossip *gossip);
 void gossip_reap_tick(struct gossip *gossip);
@@ -346,14 +386,14 @@ void gossip_reap_tick(struct gossip *gossip);
 /* gossip_query.c */
 void gossip_hear_query(struct gossip *gossip, const struct message *query);
 void gossip_hear_response(struct gossip *gossip, const struct message *response);
-/* `message`: what is to be sent on. */
+/* Forwards `message` to the member that `relay` names. */
 void gossip_hear_relay(struct gossip *gossip, const struct message *relay, struct slice message);
 
 /* gossip_coordinate.c */
 void gossip_coordinate_init(struct gossip_coordinate *coordinate);
 void gossip_coordinate_write(const struct gossip_coordinate *coordinate, struct buffer *out);
 bool gossip_coordinate_read(struct slice payload, struct gossip_coordinate *out);
-/* Learns from an ack of `member` that took `round_trip_us`. */
+/* Updates this node's coordinate from an ack of `member` that took `round_trip_us`. */
 void gossip_coordinate_learn(struct gossip *gossip, struct gossip_peer *member,
                              const struct gossip_coordinate *other, uint64_t round_trip_us);
 

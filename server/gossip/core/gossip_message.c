@@ -1,3 +1,5 @@
+/* Encodes and decodes memberlist and Serf messages, using a table of their fields. */
+
 #include "server/gossip/core/gossip_message.h"
 
 #include <assert.h>
@@ -15,6 +17,7 @@ struct field {
         {text, sizeof(text) - 1}, FIELD_##kind, offsetof(struct message, member)                   \
     }
 
+/* This table must stay sorted by name, because field_find() uses binary search. */
 static const struct field fields[] = {
     FIELD("Addr", RAW, addr),
     FIELD("Algo", U32, algo),
@@ -69,7 +72,8 @@ static const struct field fields[] = {
     FIELD("Vsn", RAW, vsn),
 };
 
-/* What each type is written with, in the order of the bytes, as real agents do. */
+/* The fields that are written for each message type. They are in byte order of their names, as
+ * Consul agents write them. */
 static const char *const type_fields[MESSAGE_TYPES] = {
     [MESSAGE_PING] = "Node SeqNo SourceAddr SourceNode SourcePort",
     [MESSAGE_INDIRECT_PING] = "Nack Node Port SeqNo SourceAddr SourceNode SourcePort Target",
@@ -212,7 +216,7 @@ bool message_read(struct reader *reader, struct message *message)
             (void)pack_read_encoded(reader);
         }
     }
-    reader->failed |=
-        message->incarnation == UINT32_MAX; /* Nobody could refute it with one more. */
+    /* Reject the highest incarnation, because refuting it would require a higher one. */
+    reader->failed |= message->incarnation == UINT32_MAX;
     return !reader->failed;
 }

@@ -1,8 +1,9 @@
 #ifndef SERVER_GOSSIP_CORE_GOSSIP_MESSAGE_H
 #define SERVER_GOSSIP_CORE_GOSSIP_MESSAGE_H
 
-/* The messages of memberlist and Serf. Each is a MessagePack map from field names to values, and a
- * name means the same in all of them; so there is one struct for all, and a table of names. */
+/* The messages of memberlist and Serf. Each message is a MessagePack map from field names to
+ * values. A field name has the same meaning in every message, so one struct represents all of
+ * them. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -12,7 +13,7 @@
 #include "server/base/pack.h"
 
 enum message_type {
-    /* memberlist's: the first byte of what is sent. */
+    /* memberlist's types. The value is the first byte of the message. */
     MESSAGE_PING = 0,
     MESSAGE_INDIRECT_PING,
     MESSAGE_ACK,
@@ -21,13 +22,13 @@ enum message_type {
     MESSAGE_DEAD,
     MESSAGE_PUSH_PULL,
     MESSAGE_COMPOUND,
-    MESSAGE_USER, /* one of Serf's follows */
+    MESSAGE_USER, /* wraps a Serf message */
     MESSAGE_COMPRESS,
     MESSAGE_ENCRYPT,
     MESSAGE_NACK,
     MESSAGE_CRC,
     MESSAGE_ERROR,
-    /* Serf's: the first byte is less by MESSAGE_SERF. */
+    /* Serf's types. The first byte of the message is the value minus MESSAGE_SERF. */
     MESSAGE_SERF = 16,
     MESSAGE_LEAVE = MESSAGE_SERF,
     MESSAGE_JOIN,
@@ -35,36 +36,40 @@ enum message_type {
     MESSAGE_EVENT,
     MESSAGE_QUERY,
     MESSAGE_RESPONSE,
-    MESSAGE_MEMBER, /* the answer to Serf's name query; this and the next two are payloads */
+    /* Response to Serf's name conflict query. This type and the next two are payloads of queries
+     * and responses. */
+    MESSAGE_MEMBER,
     MESSAGE_KEY_REQUEST,
     MESSAGE_KEY_RESPONSE,
     MESSAGE_RELAY,
-    /* Parts of others, without a first byte. */
-    MESSAGE_NODE = 32, /* of a push/pull */
-    MESSAGE_EVENTS,    /* of MESSAGE_STATE: the events of one ltime */
+    /* Parts of other messages. They have no type byte. */
+    MESSAGE_NODE = 32, /* one member in a push/pull */
+    MESSAGE_EVENTS,    /* the user events with one Lamport time, in a MESSAGE_STATE */
     MESSAGE_EVENTS_ONE,
     MESSAGE_TYPES,
 };
 
-/* Fields that a type does not have are zero. Slices are borrowed from what was read; one without
- * data is nil. */
+/* A message of any type. Fields that the type does not have are zero. After decoding, the slices
+ * point into the input. A slice whose `data` is NULL represents nil. */
 struct message {
-    struct slice addr, source_addr, target; /* 4 or 16 bytes */
+    struct slice addr, source_addr, target; /* IP addresses of 4 or 16 bytes */
     struct slice name, node, from, source_node, dest_name;
     struct slice meta, vsn, payload, buf, key, error, text, primary_key;
     struct slice dest_addr, events, filters, keys, left_members, status_ltimes,
-        tags; /* still encoded */
+        tags; /* encoded MessagePack */
     uint64_t ltime, event_ltime, query_ltime, timeout_ns;
     uint32_t seq_no, incarnation, state, status, id, flags;
     uint32_t port, source_port, relay_factor, algo, nodes, user_state_bytes, user_bytes;
-    uint32_t protocol[3], delegate[3]; /* spoken, greatest, least */
+    uint32_t protocol[3], delegate[3]; /* current, maximum and minimum version */
     bool nack, join, cc, prune, result;
 };
 
-/* Appends the type's first byte, if it has one, and its map. */
+/* Appends the type byte, if the type has one, and the map of the type's fields. Sets `out->failed`
+ * if memory runs out. */
 void message_write(struct buffer *out, enum message_type type, const struct message *message);
-/* Reads the map of any type, behind its first byte. Unknown fields are passed over, missing ones
- * are zero. False on anything else than a map with fitting values. */
+/* Decodes a message of any type. `reader` must be positioned after the type byte. Unknown fields
+ * are skipped and missing fields are zero. The slices in `message` point into the reader's input.
+ * Returns false if the input is not a map or a value is invalid for its field. */
 bool message_read(struct reader *reader, struct message *message);
 
 #endif

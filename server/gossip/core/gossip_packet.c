@@ -1,6 +1,6 @@
-/* Datagrams. A message may be part of a compound, that compressed, that under a checksum, and all
- * of it sealed. We seal, if there are keys, and make compounds; the rest is optional for a sender.
- */
+/* Unwraps received datagrams and assembles outgoing ones. From the outside in, a datagram can have
+ * these layers: encryption, checksum, compression and a compound of several messages. Checksums and
+ * compression are optional for a sender, so we accept them but do not send them. */
 
 #include <assert.h>
 #include <zlib.h>
@@ -8,26 +8,30 @@
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
+    /* Maximum number of layers examined in one gossip message. */
     WRAPPINGS_MAX = 4,
+    /* Maximum size of a gossip datagram after decompression. */
     INFLATED_BYTES_MAX = 64 * 1024,
-    INFLATED_MULT_MAX = 32, /* how much longer a text may become: real ones do by 10 at most */
+    /* Maximum compression ratio accepted. Real messages reach at most 10. */
+    INFLATED_MULT_MAX = 32,
     CRC_BYTES = 4,
 };
 
-/* --- taking apart --- */
+/* --- receiving --- */
 
-/* LZW as in GIF: codes begin with the least significant bit, grow from 9 to 12 bits, 256 clears the
- * table, 257 ends. Every entry of the table is text that stands in the output already, so that it
- * is held as a place there. */
+/* Decompresses LZW as used in GIF. Codes are packed least significant bit first and grow from 9 to
+ * 12 bits. Code 256 clears the table and code 257 ends the input. Every table entry is a string
+ * that already appears in the output, so the table stores only its offset and length. */
 static bool lzw_read(struct slice in, size_t bytes_max, struct buffer *out)
 {
+    /* LZW's special codes, table size and code widths. */
     enum { CLEAR = 256, END = 257, FIRST = 258, ENTRIES_MAX = 4096, WIDTH_MIN = 9, WIDTH_MAX = 12 };
     struct {
         size_t at;
         size_t size;
     } table[ENTRIES_MAX];
     size_t next = FIRST;
-    size_t last_size = 0; /* of the text before; 0 after a clear */
+    size_t last_size = 0; /* length of the previous string, or 0 after a clear code */
     unsigned width = WIDTH_MIN;
     uint32_t bits = 0;
     unsigned held = 0;
@@ -50,7 +54,8 @@ static bool lzw_read(struct slice in, size_t bytes_max, struct buffer *out)
             width = WIDTH_MIN;
             continue;
         }
-        /* A new entry: the text before and the first byte of this one, which it may be itself. */
+        /* Add an entry that consists of the previous string and the first byte of the current one.
+         * The current code may already refer to this new entry. */
         if (last_size > 0 && next < ENTRIES_MAX) {
             table[next].at = out->size - last_size;
             table[next].size = last_size + 1;
@@ -106,7 +111,7 @@ bool gossip_unwrap(struct slice message, size_t bytes_max, struct buffer *inflat
             message = slice_from(body.data + CRC_BYTES, body.size - CRC_BYTES);
             break;
         case MESSAGE_COMPRESS:
-            /* Once only: nobody's few bytes become many, and those many more. */
+            /* Decompress only once. Nested compression could expand a few bytes enormously. */
             if (inflated->size > 0 || !message_read(&reader, &compress) || compress.algo != 0 ||
                 !lzw_read(compress.buf, limit < bytes_max ? limit : bytes_max, inflated)) {
                 return false;
@@ -213,9 +218,9 @@ void gossip_receive(struct gossip *gossip, uint64_t now_us, const struct gossip_
     buffer_deinit(&inflated);
 }
 
-/* --- putting together --- */
+/* --- sending --- */
 
-/* Ends the part that was begun at `begin`. */
+/* Records the size of the part that starts at offset `begin`. */
 static void put_end(struct outgoing *out, size_t begin)
 {
     assert(out->count < PARTS_MAX);

@@ -1,5 +1,6 @@
-/* Who answers? Each second one member is pinged. If it is silent, three others try in our place,
- * and we over TCP; if nobody gets an answer, it is suspected (SWIM 3.1). */
+/* Failure detection (SWIM 3.1). This member pings one other member per probe interval. If no ack
+ * arrives, it asks three members to ping the target on its behalf and also tries TCP. If all of
+ * these attempts fail, the target becomes suspected. */
 
 #include "server/gossip/core/gossip_internal.h"
 
@@ -15,7 +16,7 @@ static struct gossip_address source_of(const struct message *ping,
     return gossip_address_from(ping->source_addr, ping->source_port, &source) ? source : *sender;
 }
 
-/* With this member as the one to answer. */
+/* Builds a ping for `name` whose ack is to be sent to this member. */
 static struct message ping_of(const struct gossip *gossip, struct slice name, uint32_t number)
 {
     const struct gossip_member *self = &gossip->self->shown;
@@ -29,7 +30,8 @@ static struct message ping_of(const struct gossip *gossip, struct slice name, ui
     };
 }
 
-/* Of `about` only node and incarnation are used. */
+/* Adds a suspect message to the outgoing datagram. Uses only the node and incarnation of
+ * `about`. */
 static void put_suspicion(struct gossip *gossip, const struct message *about)
 {
     const struct message suspect = {
@@ -38,8 +40,8 @@ static void put_suspicion(struct gossip *gossip, const struct message *about)
     gossip_put(gossip, MESSAGE_SUSPECT, &suspect);
 }
 
-/* Puts into a datagram for a member what is held against it, so that it denies it at once
- * (Lifeguard 4.3): that it is dead, or about to leave. */
+/* If the member is suspected, dead or leaving, says so in the datagram that is about to be sent to
+ * it. The member can then refute the claim immediately (Lifeguard 4.3). */
 static void put_doubts(struct gossip *gossip, const struct gossip_peer *member)
 {
     const struct message about = gossip_message_about(member);
@@ -69,7 +71,8 @@ void gossip_ask_member(struct gossip *gossip, const struct gossip_peer *member, 
 
     put_doubts(gossip, member);
     gossip_put(gossip, MESSAGE_PING, &ping);
-    /* News is sent so and so often: none of that is for those who may be dead. */
+    /* Each broadcast is sent a limited number of times, so do not waste a transmission on a member
+     * that may be dead. */
     gossip_send(gossip, &member->shown.address, member->state == STATE_ALIVE);
 }
 
@@ -80,9 +83,10 @@ void gossip_ask_stream(struct gossip *gossip, const struct gossip_peer *member, 
     gossip_call(gossip, &member->shown.address, MESSAGE_PING, &ping);
 }
 
-/* --- our own probes --- */
+/* --- outgoing probes --- */
 
-/* The next one in the list; a new round has another order. NULL: there is nobody. */
+/* Returns the next member to probe, or NULL if there is none. The order is shuffled for each
+ * round. */
 static struct gossip_peer *probe_choose(struct gossip *gossip)
 {
     for (size_t i = 0; i < gossip->member_count; i++) {
@@ -114,7 +118,8 @@ static void probe_begin(struct gossip *gossip)
                 gossip->now_us + gossip->timing.probe_timeout_ms * (uint64_t)MS);
 }
 
-/* Asks others to try, and tries TCP: the network may only lose datagrams, or only ours. */
+/* Sends indirect pings and a TCP ping. The network may be dropping only UDP, or only the packets
+ * between this member and the target. */
 static void probe_ask_others(struct gossip *gossip)
 {
     struct probe *probe = &gossip->probe;
@@ -133,7 +138,7 @@ static void probe_ask_others(struct gossip *gossip)
         gossip_put(gossip, MESSAGE_INDIRECT_PING, &ping);
         gossip_send(gossip, &helpers[i]->shown.address, true);
     }
-    /* Who is unwell itself accuses more slowly. */
+    /* A member with a poor health score waits longer before it suspects another member. */
     gossip_wake(gossip, TIMER_PROBE,
                 probe->sent_us +
                     (gossip->health + 1) * (uint64_t)MS * gossip->timing.probe_interval_ms);
@@ -152,7 +157,8 @@ static void probe_fail(struct gossip *gossip)
     if (gossip->heard_us < probe->sent_us) {
         gossip_seek(gossip);
     }
-    /* Helpers that say no are well, and so is the way to them. Missing ones speak against us. */
+    /* A nack proves that we can reach the helper that sent it. Each missing nack suggests that the
+     * problem is on our side, so it worsens our health score. */
     gossip_health_change(gossip,
                          probe->nacks_wanted == 0 ? 1 : (int)(probe->nacks_wanted - probe->nacks));
     gossip_hear_suspect(gossip, &suspect);
@@ -170,14 +176,14 @@ void gossip_probe_tick(struct gossip *gossip)
     probe_begin(gossip);
 }
 
-/* --- answers --- */
+/* --- acks and nacks --- */
 
 static void probe_succeed(struct gossip *gossip, const struct message *ack)
 {
     struct probe *probe = &gossip->probe;
     struct gossip_coordinate other;
 
-    /* Only the target's own ack has a coordinate, and tells how far it is. */
+    /* Only a direct ack carries a coordinate and measures the round trip to the target. */
     if (gossip_coordinate_read(ack->payload, &other)) {
         gossip_coordinate_learn(gossip, probe->target, &other, gossip->now_us - probe->sent_us);
     }
@@ -213,7 +219,7 @@ void gossip_hear_nack(struct gossip *gossip, const struct message *nack)
     }
 }
 
-/* --- pings of others --- */
+/* --- pings from other members --- */
 
 void gossip_hear_ping(struct gossip *gossip, const struct gossip_address *from,
                       const struct message *ping)
@@ -223,7 +229,7 @@ void gossip_hear_ping(struct gossip *gossip, const struct gossip_address *from,
     struct buffer coordinate = {0};
 
     if (ping->node.size > 0 && !slice_equal(ping->node, gossip->self->shown.name)) {
-        return; /* Its address was another member's before. */
+        return; /* The ping is for another member that used to have our address. */
     }
     gossip_coordinate_write(&gossip->coordinate, &coordinate);
     gossip_put(gossip, MESSAGE_ACK,
@@ -232,7 +238,7 @@ void gossip_hear_ping(struct gossip *gossip, const struct gossip_address *from,
     if (asker != NULL && asker->state != STATE_UNKNOWN) {
         put_doubts(gossip, asker);
     } else if (ping->source_node.size > 0) {
-        gossip_sync_missed(gossip); /* It joined, and we have missed the news. */
+        gossip_sync_missed(gossip); /* The sender has joined and we missed the broadcast. */
     }
     gossip_send(gossip, &source, gossip_member_is_at(gossip, ping->source_node, &source));
 }
@@ -254,8 +260,8 @@ void gossip_hear_indirect_ping(struct gossip *gossip, const struct gossip_addres
         .number = ++gossip->number,
         .asker_number = ping->seq_no,
         .asker = source_of(ping, from),
-        /* The asker waits for twice the time-out, and has asked after the first: our no must be
-         * there in time, or it holds itself for unwell. */
+        /* The requester sends the indirect ping after one probe timeout and gives up after two. Our
+         * nack must arrive before then, or the requester will consider itself unhealthy. */
         .due_us = gossip->now_us + gossip->timing.probe_timeout_ms * (uint64_t)MS * 4 / 5,
         .nack = ping->nack,
     };

@@ -1,26 +1,29 @@
-/* Questions that go to all members, and the answers that Consul needs: `consul keyring` asks for
- * the keys; a client that hears of another host with its name asks who is right, and leaves the
- * pool if most members do not name its own address. */
+/* Serf queries, which go to all members. We respond to the two kinds that Consul needs. `consul
+ * keyring` uses key queries to list and change the keys. A Consul client that sees another host
+ * with its name sends a conflict query, and leaves the pool unless most members respond with the
+ * client's own address. */
 
 #include <openssl/evp.h>
 
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
-    RELAY_FACTOR_MAX = 5, /* as in Consul */
+    RELAY_FACTOR_MAX = 5, /* Maximum number of members that relay a query response, as in Consul. */
     FLAG_ACK = 1,
     FLAG_NO_SPREAD = 2,
     FILTER_NAMES = 0,
     KEY_TEXT_BYTES = 4 * ((KEYRING_KEY_BYTES_MAX + 2) / 3) + 1,
 };
 
-/* Ours are known again by this number: nothing is kept of them. */
+/* Derives the id of one of our queries from its Lamport time, so that we can recognize responses
+ * without storing the query. */
 static uint32_t query_id(const struct gossip *gossip, uint64_t ltime)
 {
     return (uint32_t)((gossip->query_salt ^ ltime) * 0x9e3779b97f4a7c15U >> 32);
 }
 
-/* Consul's own queries have no filters; of others we know only the list of names. */
+/* Returns whether the query's filters select this member. Consul's own queries have no filters.
+ * Only the filter by node names is supported, and any other filter excludes this member. */
 static bool is_asked(const struct gossip *gossip, struct slice filters)
 {
     struct reader reader = reader_from(filters);
@@ -44,7 +47,7 @@ static bool is_asked(const struct gossip *gossip, struct slice filters)
     return !reader.failed;
 }
 
-/* --- answers --- */
+/* --- responses --- */
 
 static void answer_conflict(const struct gossip *gossip, struct slice name, struct buffer *out)
 {
@@ -52,7 +55,7 @@ static void answer_conflict(const struct gossip *gossip, struct slice name, stru
 
     if (member == NULL || member->state == STATE_UNKNOWN) {
         buffer_append_char(out, MESSAGE_MEMBER - MESSAGE_SERF);
-        buffer_append_char(out, (char)0xc0); /* nil */
+        buffer_append_char(out, (char)0xc0); /* MessagePack nil */
         return;
     }
     struct message answer = gossip_message_about(member);
@@ -133,8 +136,8 @@ static void answer_keys(struct gossip *gossip, const struct message *query, stru
             continue;
         }
         if (gossip->keyring.count > 0 && !gossip->sealed) {
-            /* While a pool is switched over to encryption, plain packets are read as well: nobody
-             * must learn or change the keys by one. */
+            /* Unencrypted packets are accepted while a pool is being switched to encryption, but
+             * they must never be able to read or change the keys. */
             answer_failure("the request was not encrypted", out);
         } else if (queries[i].change == NULL) {
             answer_list_keys(&gossip->keyring, out);
@@ -144,7 +147,7 @@ static void answer_keys(struct gossip *gossip, const struct message *query, stru
     }
 }
 
-/* Leaves `out` empty when there is nothing to say. */
+/* Appends the payload of our response to `out`, or nothing if the query needs no response. */
 static void answer(struct gossip *gossip, const struct message *query, struct buffer *out)
 {
     if (!slice_equal(query->name, SLICE_LITERAL("_serf_conflict"))) {
@@ -154,7 +157,7 @@ static void answer(struct gossip *gossip, const struct message *query, struct bu
     }
 }
 
-/* Has some other members pass the response on, in case that the asker does not get ours. */
+/* Asks a few other members to relay the response, in case the direct copy is lost. */
 static void respond_by_others(struct gossip *gossip, const struct message *query,
                               const struct gossip_address *asker, const struct message *response)
 {
@@ -204,7 +207,7 @@ static void respond(struct gossip *gossip, const struct message *query, uint32_t
     }
 }
 
-/* --- what comes --- */
+/* --- incoming messages --- */
 
 void gossip_hear_query(struct gossip *gossip, const struct message *query)
 {
@@ -230,8 +233,8 @@ void gossip_hear_query(struct gossip *gossip, const struct message *query)
     buffer_deinit(&payload);
 }
 
-/* A response may come several times, passed on by others. A bit for each of the last queries says
- * that it was here. */
+/* Records a response and returns whether it is the member's first to this query. Relaying can
+ * deliver a response several times, so each member has one bit for each of the last 64 queries. */
 static bool is_first_response(struct gossip_peer *member, uint64_t ltime)
 {
     if (ltime > member->response_ltime) {
@@ -266,8 +269,8 @@ void gossip_hear_relay(struct gossip *gossip, const struct message *relay, struc
 {
     const struct gossip_peer *target = gossip_member_find(gossip, relay->dest_name);
 
-    /* Only to members, and only what fits a datagram: nobody else's address can be made a target.
-     */
+    /* Relay only to members, and only messages that fit into a datagram. This prevents an attacker
+     * from directing traffic at an arbitrary address. */
     if (target == NULL || target->state > STATE_SUSPECT || message.size > PACKET_ROOM) {
         gossip->counters.dropped++;
         return;

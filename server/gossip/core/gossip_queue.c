@@ -1,5 +1,6 @@
-/* News waits here until it was sent often enough to have reached everybody: 4 x log10 of the pool.
- * What was sent least goes first. */
+/* The broadcast queue. A broadcast stays queued until it has been sent often enough to have reached
+ * every member, by default 4 x log10(members) times. Within each topic, the broadcasts with the
+ * fewest transmissions are sent first. */
 
 #include <assert.h>
 #include <math.h>
@@ -8,15 +9,18 @@
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
-    MISFITS_MAX = 16, /* messages that are tried in vain when a datagram is nearly full */
-    NODES_MAX = 16,   /* upper limit of timing.gossip_nodes */
-    BURST_MAX = 8,    /* datagrams for one member at one time */
-    BURST_NEWS = 32,  /* one more for so much waiting news */
-    /* Of 300 members one misses every 500th piece of news that each sends 12 times; every 25,000th,
-     * if it is 16 times: which costs little while there is not much. */
+    /* A datagram counts as full after this many broadcasts did not fit into it. */
+    MISFITS_MAX = 16,
+    NODES_MAX = 16, /* Upper limit of gossip_lan.gossip_nodes. */
+    BURST_MAX = 8,  /* Maximum number of datagrams sent to one member in one gossip round. */
+    /* A round sends one extra datagram per member for every BURST_NEWS queued broadcasts. */
+    BURST_NEWS = 32,
+    /* While fewer than QUEUE_SHORT broadcasts are queued, each is sent SENT_MORE extra times, which
+     * costs little. In a pool of 300, some member misses 1 in 500 broadcasts at 12 transmissions,
+     * but only 1 in 25,000 at 16. */
     QUEUE_SHORT = 16,
     SENT_MORE = 4,
-    GATHER_MS = 5, /* for what comes at one time */
+    GATHER_MS = 5, /* delay that lets simultaneous broadcasts share a datagram */
 };
 
 static uint32_t transmits_wanted(const struct gossip *gossip)
@@ -28,7 +32,7 @@ static uint32_t transmits_wanted(const struct gossip *gossip)
     return wanted < TRANSMITS_MAX ? wanted : TRANSMITS_MAX;
 }
 
-/* Frees a broadcast that is in no list any more. */
+/* Frees a broadcast that has already been removed from its list. */
 static void queue_forget(struct gossip *gossip, struct broadcast *broadcast)
 {
     gossip->queue_count--;
@@ -46,7 +50,7 @@ void gossip_queue_drop(struct gossip *gossip, struct broadcast *broadcast)
     }
 }
 
-/* Drops what was sent most often, of the least important topic. */
+/* Drops the most often sent broadcast of the lowest-priority topic. */
 static void queue_drop_last(struct gossip *gossip)
 {
     for (size_t topic = TOPICS; topic > 0; topic--) {
@@ -83,7 +87,7 @@ void gossip_spread(struct gossip *gossip, enum topic topic, struct slice bytes,
     }
     struct broadcast *broadcast = malloc(sizeof(*broadcast) + bytes.size);
     if (broadcast == NULL) {
-        return; /* As if its datagrams were lost: the next push/pull brings it. */
+        return; /* This is equivalent to packet loss, which the next push/pull repairs. */
     }
     *broadcast = (struct broadcast){.owner = owner, .topic = topic, .size = bytes.size};
     memcpy(broadcast->bytes, bytes.data, bytes.size);
@@ -93,8 +97,8 @@ void gossip_spread(struct gossip *gossip, enum topic topic, struct slice bytes,
         *owner = broadcast;
     }
     if (gossip->due_us[TIMER_GOSSIP] == GOSSIP_NEVER) {
-        /* After some silence news is passed on at once: so it is with all within a few round trips.
-         */
+        /* If the queue has been idle, send the broadcast almost immediately. It then reaches all
+         * members within a few round trips. */
         const uint64_t soon_us = gossip->now_us + (uint64_t)GATHER_MS * MS;
         const uint64_t earliest_us =
             gossip->spread_us + gossip->timing.gossip_interval_ms * (uint64_t)MS;
@@ -116,7 +120,8 @@ void gossip_spread_message(struct gossip *gossip, enum topic topic, enum message
     }
 }
 
-/* Adds a waiting message to the datagram, if there is room, and moves it to `taken`. */
+/* Adds a queued broadcast to the datagram and moves it to `taken`. Returns false if it does not
+ * fit. */
 static bool queue_take(struct gossip *gossip, struct broadcast *broadcast, struct broadcasts *taken)
 {
     struct outgoing *out = &gossip->out;
@@ -148,7 +153,7 @@ void gossip_queue_fill(struct gossip *gossip)
             broadcast = next;
         }
     }
-    /* Only now, so that nothing is taken twice. */
+    /* Requeue the broadcasts only now, so that the loop above cannot add one of them twice. */
     const uint32_t wanted = transmits_wanted(gossip);
     while ((broadcast = TAILQ_FIRST(&taken)) != NULL) {
         TAILQ_REMOVE(&taken, broadcast, entry);
@@ -173,7 +178,8 @@ void gossip_queue_tick(struct gossip *gossip)
     for (size_t i = 0; i < count * (burst < BURST_MAX ? burst : BURST_MAX); i++) {
         gossip_send(gossip, &chosen[i % count]->shown.address, true);
     }
-    /* Alone, news waits until somebody comes: that is news itself, and wakes this timer. */
+    /* If this member is alone, the timer stops. A joining member causes a new broadcast, which
+     * restarts it. */
     if (count > 0 && gossip->queue_count > 0) {
         gossip_wake(gossip, TIMER_GOSSIP,
                     gossip->now_us + gossip->timing.gossip_interval_ms * (uint64_t)MS);

@@ -1,32 +1,41 @@
-/* Do those answer this member who are called dead? A rumour may come from a member with a bad link;
- * and whoever was cut off must learn soon that it is back. */
+/* Sends direct pings to members that are suspected or failed. This has two purposes. A failure
+ * report may come from a member with a bad link, so servers verify it themselves. Also, a member
+ * that was cut off must find out quickly when the network is back. */
 
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
     FAILED_PING_MS = 1000,
-    SILENT_MS = 2500, /* less than the shortest suspicion, so that the answer is there before the
-                       * death */
+    /* A member counts as silent after this long without an ack. The time is shorter than the
+     * shortest suspicion, so the result is known before the member is declared dead. */
+    SILENT_MS = 2500,
     ASK_MS = 500,
-    ASK_ONCE_MS = 2000, /* to twice that, after a death: members that do not observe */
+    /* Without gossip_options.observe, a failed member gets one direct ping, after one to two times
+     * this delay. */
+    ASK_ONCE_MS = 2000,
+    /* Maximum interval between direct pings to a silent member. */
     ASK_MS_MAX = 30000,
-    ASK_AGE_SHARE = 8, /* who is silent for 8 s is asked each second, and so on */
-    ASKS_MAX = 64,     /* at one time: more would not fit the socket's buffer */
+    ASK_AGE_SHARE = 8, /* The ping interval is the length of the silence divided by this number. */
+    /* Maximum number of direct pings sent at once. More would overflow the socket buffer. */
+    ASKS_MAX = 64,
     ASKS_PAUSE_MS = 10,
-    ALONE_MS = 3000,  /* in which others would have been heard, had there been any */
-    DOUBT_MS = 10000, /* after which others have told what is so */
+    /* This member considers itself cut off after receiving nothing for this long. */
+    ALONE_MS = 3000,
+    /* After reconnecting, this member distrusts its own failure decisions for this long. By then
+     * other members have corrected them. */
+    DOUBT_MS = 10000,
     SEEK_MS = 250,
     SEEK_ASKS = 3,
 };
 
-/* Pings of this kind have the same number as long as the member has its name: so its answers are
- * known without a list of questions. */
+/* Returns the sequence number for direct pings to a member. The number depends only on the member's
+ * name, so acks can be matched without a list of outstanding pings. */
 static uint32_t reach_number(const struct gossip *gossip, const struct gossip_peer *member)
 {
     return (uint32_t)gossip_hash(member->shown.name) ^ (uint32_t)gossip->query_salt;
 }
 
-/* --- this member's own view --- */
+/* --- direct observation --- */
 
 static bool is_doubted(const struct gossip_peer *member)
 {
@@ -54,14 +63,15 @@ void gossip_observe(struct gossip *gossip, struct gossip_peer *member)
         member->asked = 0;
         gossip_wake(gossip, TIMER_OBSERVE, member->ask_us);
     } else if (member->shown.status == GOSSIP_FAILED && !gossip->observe && member->ask_us == 0) {
-        /* Whoever missed that it was a false alarm learns it so. */
+        /* If the failure was a false alarm and we missed the refutation, this ping makes the member
+         * repeat it. */
         member->ask_us = gossip->now_us + (uint64_t)ASK_ONCE_MS * MS +
                          gossip_random(gossip, (uint64_t)ASK_ONCE_MS * MS);
         gossip_wake(gossip, TIMER_OBSERVE, member->ask_us);
     }
 }
 
-/* How long to wait until the next question: the longer it is silent, the longer. */
+/* Returns the delay until the next direct ping. The delay grows with the length of the silence. */
 static uint64_t observe_pause_us(const struct gossip *gossip, const struct gossip_peer *member)
 {
     const uint64_t pause_us = (gossip->now_us - member->answered_us) / ASK_AGE_SHARE;
@@ -77,7 +87,8 @@ static void observe_ask(struct gossip *gossip, struct gossip_peer *member)
     const uint32_t number = reach_number(gossip, member);
 
     gossip_ask_member(gossip, member, number);
-    /* After each answer once: a connection to a dead host is open for long. */
+    /* Try TCP only once per period of silence, because a connection attempt to a dead host stays
+     * open for a long time. */
     if (++member->asked == 2) {
         gossip_ask_stream(gossip, member, number);
     }
@@ -109,14 +120,15 @@ void gossip_observe_tick(struct gossip *gossip)
     }
 }
 
-/* --- together --- */
+/* --- reconnecting to failed members --- */
 
-/* Each failed member is asked about once a second, by whichever member it is: when it can be
- * reached again, it learns that it is held for dead, and refutes. */
+/* Pings a failed member at random, so that the pool as a whole pings each failed member about once
+ * a second. A member that is reachable again learns from the ping that it was declared dead, and
+ * refutes that. */
 void gossip_reconnect_tick(struct gossip *gossip)
 {
     if (gossip->failed_count == 0) {
-        return; /* The next one to fail wakes this timer. */
+        return; /* The next failure restarts this timer. */
     }
     gossip_wake(gossip, TIMER_RECONNECT, gossip->now_us + (uint64_t)FAILED_PING_MS * MS);
     if (gossip_random(gossip, gossip->alive_count) >= gossip->failed_count) {
@@ -133,7 +145,7 @@ void gossip_reconnect_tick(struct gossip *gossip)
     }
 }
 
-/* --- when nobody is heard --- */
+/* --- when this member is cut off --- */
 
 bool gossip_is_alone(const struct gossip *gossip)
 {
@@ -152,7 +164,8 @@ void gossip_seek(struct gossip *gossip)
     gossip_wake(gossip, TIMER_SEEK, gossip->now_us);
 }
 
-/* The first packet that passes tells those who held this member for dead. */
+/* Pings a few random members for as long as nothing is received. The first ping that gets through
+ * shows its recipient that this member is still alive. */
 void gossip_seek_tick(struct gossip *gossip)
 {
     size_t asks = 0;
@@ -183,7 +196,7 @@ void gossip_heard(struct gossip *gossip)
         return;
     }
     gossip->returned_us = gossip->now_us;
-    /* Whom it suspected meanwhile it must ask once more. */
+    /* Withdraw the suspicions that began while this member was cut off. */
     for (size_t i = 0; i < gossip->member_count; i++) {
         struct gossip_peer *member = gossip->members[i];
 

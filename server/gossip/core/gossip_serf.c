@@ -1,5 +1,6 @@
-/* Serf: members say that they join and leave, so that a departure is no failure; and user events
- * reach everybody once. Lamport clocks tell which of two messages is newer. */
+/* The Serf layer. Members broadcast intents to join and to leave, so that a graceful leave is not
+ * mistaken for a failure. User events are delivered to each member once. Lamport clocks determine
+ * which of two messages is newer. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -7,21 +8,23 @@
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
-    LEAVE_STAGE_MS = 5000,  /* until the news of it must be out */
-    LEAVE_LINGER_MS = 3000, /* and then, while others pass it on */
+    LEAVE_STAGE_MS = 5000,  /* time allowed for each of the two broadcasts of a leave */
+    LEAVE_LINGER_MS = 3000, /* time to stay afterwards while other members pass them on */
     LEAVE_CHECK_MS = 100,
     REAP_MS = 15000,
     FORGET_UNKNOWN_MS = 5 * 60 * 1000,
     FORGET_LEFT_S = 24 * 3600,
 };
 
-/* One forged message must not move all clocks to their end, beyond which there is nothing newer. */
+/* Limits on the Lamport times that we accept. Without them, one forged message could move all
+ * clocks to their maximum, and no later message would count as newer. */
 static const uint64_t LTIME_LAST = UINT64_MAX / 2;
 static const uint64_t LTIME_STEP = (uint64_t)1 << 32;
 
 bool gossip_clock_see(uint64_t *clock, uint64_t ltime)
 {
-    const bool begins = *clock == 1; /* It may join a pool with any. */
+    /* A new member must accept any time that the pool has reached. */
+    const bool begins = *clock == 1;
 
     if (ltime > LTIME_LAST || (ltime > *clock + LTIME_STEP && !begins)) {
         return false;
@@ -32,7 +35,7 @@ bool gossip_clock_see(uint64_t *clock, uint64_t ltime)
 
 /* --- intents --- */
 
-/* What a newer intent to leave makes of a member that is not this one. */
+/* Applies a new leave intent to another member. */
 static void member_leaves(struct gossip *gossip, struct gossip_peer *member, bool prune)
 {
     member->prune |= prune;
@@ -50,7 +53,7 @@ static void member_leaves(struct gossip *gossip, struct gossip_peer *member, boo
     }
 }
 
-/* Returns whether it was news. */
+/* Applies a join or leave intent. Returns whether it is new and should be broadcast further. */
 static bool hear_intent(struct gossip *gossip, enum message_type type, const struct message *intent)
 {
     struct gossip_peer *member = gossip_member_find(gossip, intent->node);
@@ -59,13 +62,15 @@ static bool hear_intent(struct gossip *gossip, enum message_type type, const str
         return false;
     }
     if (member == NULL && gossip->unknown_count < UNKNOWN_MAX) {
-        member = gossip_member_add(gossip, intent->node); /* Its `alive` is still on the way. */
+        /* Its `alive` message has not arrived yet. */
+        member = gossip_member_add(gossip, intent->node);
     }
     if (member == NULL) {
         return false;
     }
-    /* From an earlier life, or another's force-leave: this member is here, and says so. To an
-     * intent as old as its own, too: whoever heard the other one first believes that. */
+    /* An intent about this member comes from before a restart or from a force-leave. Override it
+     * with a newer join intent. Also do so for a leave with the same Lamport time as our own join,
+     * because members keep whichever of the two they receive first. */
     if (member == gossip->self && gossip->leave == LEAVE_NONE &&
         intent->ltime + (type == MESSAGE_LEAVE) > member->ltime) {
         gossip_intend(gossip, MESSAGE_JOIN, member, false);
@@ -90,13 +95,15 @@ static bool hear_intent(struct gossip *gossip, enum message_type type, const str
 void gossip_intend(struct gossip *gossip, enum message_type type, struct gossip_peer *member,
                    bool prune)
 {
-    /* In a push/pull, Serf adds one to the time of a departure: joining must be newer still. */
+    /* When Serf merges a push/pull, it adds one to the Lamport time of a leave. A join must be
+     * newer than that. */
     const uint64_t ltime = gossip->clock + (type == MESSAGE_JOIN);
     const struct message intent = {.ltime = ltime, .node = member->shown.name, .prune = prune};
 
     if (type == MESSAGE_JOIN && gossip->leave != LEAVE_NONE) {
-        return; /* A join that ends now must not take the goodbye back: the others would see a
-                   failure. */
+        /* A join that completes during a leave must not cancel the leave intent, or other members
+         * would see the exit as a failure. */
+        return;
     }
     (void)gossip_clock_see(&gossip->clock, intent.ltime);
     member->ltime = intent.ltime;
@@ -132,8 +139,10 @@ void gossip_leave(struct gossip *gossip, uint64_t now_us)
     }
 }
 
-/* First the intent, or the others would take the death for a failure; then the death; then some
- * time in which this member still answers, so that nobody suspects it who has not heard yet. */
+/* Advances a graceful leave through three stages. The leave intent goes out first, so that other
+ * members do not mistake the exit for a failure. The dead message follows. Finally this member
+ * keeps responding for a while, so that members that have not yet received the messages do not
+ * suspect it. */
 void gossip_leave_tick(struct gossip *gossip)
 {
     const bool alone = gossip->alive_count == 1;
@@ -159,7 +168,7 @@ void gossip_leave_tick(struct gossip *gossip)
     }
 }
 
-/* --- forgetting --- */
+/* --- reaping --- */
 
 static bool is_forgotten(const struct gossip *gossip, const struct gossip_peer *member)
 {
@@ -192,7 +201,7 @@ void gossip_reap_tick(struct gossip *gossip)
     gossip_wake(gossip, TIMER_REAP, gossip->now_us + (uint64_t)REAP_MS * MS);
 }
 
-/* --- events --- */
+/* --- user events --- */
 
 bool gossip_recent_add(struct recents *recents, uint64_t ltime, uint64_t hash, struct slice bytes)
 {
@@ -239,7 +248,7 @@ static void hear_event(struct gossip *gossip, const struct message *event)
     struct buffer bytes = {0};
     msgpack_packer packer = pack_into(&bytes);
 
-    msgpack_pack_array(&packer, 1); /* as a push/pull has it */
+    msgpack_pack_array(&packer, 1); /* the format used in a push/pull */
     message_write(&bytes, MESSAGE_EVENTS_ONE, event);
     if (gossip_clock_see(&gossip->event_clock, event->ltime) && bytes.size <= PACKET_ROOM &&
         gossip_recent_add(&gossip->events, event->ltime, gossip_hash(buffer_slice(&bytes)),
@@ -307,7 +316,8 @@ void gossip_hear_serf(struct gossip *gossip, struct slice message)
 
 /* --- Serf's part of a push/pull --- */
 
-/* How many members a push/pull tells of; with `left`, only those who left. */
+/* Returns how many members a push/pull lists. If `left` is set, counts only those that have
+ * left. */
 static size_t told_count(const struct gossip *gossip, bool left)
 {
     size_t count = 0;
@@ -320,8 +330,9 @@ static size_t told_count(const struct gossip *gossip, bool left)
     return count;
 }
 
-/* The receiver takes each time for that of a join, unless the member has left. Of one that is only
- * leaving it gets the time before, so that the intent is still news when it arrives. */
+/* Writes the Lamport time of each member's last intent. The receiver treats each time as a join
+ * unless the member is listed as left. For a member that is still leaving we subtract one, so that
+ * the receiver accepts the leave intent when it arrives. */
 static void write_status_ltimes(const struct gossip *gossip, struct buffer *out)
 {
     msgpack_packer packer = pack_into(out);
@@ -351,7 +362,8 @@ static void write_left_members(const struct gossip *gossip, struct buffer *out)
     }
 }
 
-/* Serf sends 512 places, most of them empty; the used ones do. */
+/* Writes the recent user events. Serf sends all 512 slots, most of them empty, but the used slots
+ * are sufficient. */
 static void write_events(const struct gossip *gossip, struct buffer *out)
 {
     const struct recents *events = &gossip->events;
@@ -390,7 +402,8 @@ void gossip_state_write(const struct gossip *gossip, struct buffer *out)
     buffer_deinit(&events);
 }
 
-/* Members are known by now, with who is alive; this tells who of them means to be. */
+/* Applies the join and leave intents in a push/pull. The members themselves have already been
+ * merged. */
 static void merge_intents(struct gossip *gossip, const struct message *state)
 {
     struct reader left = reader_from(state->left_members);
@@ -447,12 +460,13 @@ void gossip_state_merge(struct gossip *gossip, struct slice bytes, bool join)
         gossip->counters.dropped++;
         return;
     }
-    /* The other's clocks stand at what comes next. */
+    /* The sender's clocks hold the next time to be used, so subtract one. */
     (void)gossip_clock_see(&gossip->clock, state.ltime - 1);
     (void)gossip_clock_see(&gossip->event_clock, state.event_ltime - 1);
     (void)gossip_clock_see(&gossip->query_clock, state.query_ltime - 1);
     if (join && gossip->events.total == 0 && !gossip->knows_events) {
-        gossip->events.forgotten_ltime = gossip->event_clock - 1; /* What was before us. */
+        /* Ignore the user events that were fired before this member joined. */
+        gossip->events.forgotten_ltime = gossip->event_clock - 1;
     }
     gossip->knows_events = true;
     merge_intents(gossip, &state);

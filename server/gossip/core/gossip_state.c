@@ -1,6 +1,6 @@
-/* What becomes of what is heard: at one incarnation a suspicion beats life and death beats both;
- * only a higher incarnation brings back to life, and only the member itself may raise it
- * (SWIM 4.2). */
+/* Applies alive, suspect and dead messages to members (SWIM 4.2). At the same incarnation, suspect
+ * overrides alive, and dead overrides both. Only a higher incarnation makes a member alive again,
+ * and only the member itself may raise its incarnation. */
 
 #include <assert.h>
 #include <math.h>
@@ -9,14 +9,17 @@
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
-    NAME_FREE_MS = 30000, /* after which a dead member's name may move to another host */
-    CAME_MANY = 16,       /* of so much news, somebody misses a piece */
-    REFUSED_MS = 60000,   /* after which a stranger is told of again */
+    NAME_FREE_MS = 30000, /* Another host may take a dead member's name after this time. */
+    CAME_MANY = 16, /* After this many joins we may have missed one, so we schedule a push/pull. */
+    REFUSED_MS = 60000, /* interval at which the same refusal is reported again */
     INCARNATION_FREE = INT32_MAX,
     INCARNATION_STEP = 65536,
     GROWTH_MS = 60000,
-    GROWTH_MAX = 4096,      /* new members in that time: forged ones would fill the catalog, too */
-    SUSPICION_MAX_MULT = 6, /* how much longer a suspicion lasts that nobody confirms */
+    /* Maximum number of new members accepted per minute. It stops forged members from flooding the
+     * catalog. */
+    GROWTH_MAX = 4096,
+    /* An unconfirmed suspicion lasts this many times as long as a fully confirmed one. */
+    SUSPICION_MAX_MULT = 6,
 };
 
 void gossip_health_change(struct gossip *gossip, int change)
@@ -50,7 +53,7 @@ struct message gossip_message_about(const struct gossip_peer *member)
 
     return (struct message){
         .node = shown->name,
-        .name = shown->name, /* as a push/pull calls it */
+        .name = shown->name, /* A push/pull uses this field instead of `node`. */
         .incarnation = shown->incarnation,
         .addr = gossip_address_ip(&shown->address),
         .port = shown->address.port,
@@ -66,14 +69,15 @@ void gossip_announce(struct gossip *gossip)
     gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_ALIVE, &alive, &gossip->self->news);
 }
 
-/* A forged incarnation must not be so high that the member cannot go beyond it: it would stay dead.
- * The upper half is reached in steps only. */
+/* Returns whether a claimed incarnation is plausible. If a forged incarnation were too high to
+ * exceed, the member would stay dead permanently. Values in the upper half of the range are
+ * therefore accepted only in small steps. */
 static bool is_possible(uint32_t known, uint32_t claimed)
 {
     return claimed <= INCARNATION_FREE || claimed <= known || claimed - known <= INCARNATION_STEP;
 }
 
-/* Somebody says of this member what is not so. */
+/* Refutes a false claim about this member by broadcasting `alive` with a higher incarnation. */
 static void refute(struct gossip *gossip, uint32_t claimed)
 {
     struct gossip_member *self = &gossip->self->shown;
@@ -86,13 +90,15 @@ static void refute(struct gossip *gossip, uint32_t claimed)
         gossip_health_change(gossip, 1);
         gossip_announce(gossip);
     } else if (gossip->self->news == NULL) {
-        gossip_announce(gossip); /* It was refuted already, but not everybody has heard. */
+        /* The claim was already refuted, but the sender has not seen that yet. */
+        gossip_announce(gossip);
     }
 }
 
 /* --- alive --- */
 
-/* Why a member with these tags does not belong here; NULL: it does (Consul's merge delegate). */
+/* Returns why a node with these tags may not join, or NULL if it may. This corresponds to Consul's
+ * merge delegate. */
 static const char *tags_refusal(const struct gossip *gossip, const struct gossip_member *newcomer)
 {
     const struct gossip_member *self = &gossip->self->shown;
@@ -106,7 +112,8 @@ static const char *tags_refusal(const struct gossip *gossip, const struct gossip
     const struct slice id = gossip_tag(newcomer, "id");
     if (id.size > 0 && slice_equal(id, gossip_tag(self, "id")) &&
         !slice_equal(newcomer->name, self->name) &&
-        !gossip_address_equal(&newcomer->address, &self->address)) { /* Else it is its old name. */
+        /* A node with our id and our address is just this member under its previous name. */
+        !gossip_address_equal(&newcomer->address, &self->address)) {
         return "it has this member's node id: either it is this node's previous name and address, "
                "or one data_dir is a copy of the other";
     }
@@ -137,8 +144,8 @@ void gossip_refuse(struct gossip *gossip, struct slice name, const struct gossip
     gossip->callbacks.tell(gossip->callbacks.context, &event);
 }
 
-/* Whether a known name may come from another address. With the same node id it is the same node,
- * which has moved. */
+/* Returns whether a known member name may be announced from a different address. If the node id is
+ * unchanged, the same node has moved. */
 static bool may_move(const struct gossip *gossip, const struct gossip_peer *member,
                      const struct gossip_member *said)
 {
@@ -150,13 +157,13 @@ static bool may_move(const struct gossip *gossip, const struct gossip_peer *memb
             gossip->now_us - member->shown.changed_us > (uint64_t)NAME_FREE_MS * MS);
 }
 
-/* Takes over what an `alive` says. False: no memory. */
+/* Copies the contents of an `alive` message into the member. Returns false if memory runs out. */
 static bool member_update(struct gossip_peer *member, const struct gossip_member *said)
 {
     struct gossip_member *shown = &member->shown;
 
     if (!slice_equal(shown->meta, said->meta)) {
-        char *meta = malloc(said->meta.size + 1); /* never empty */
+        char *meta = malloc(said->meta.size + 1); /* The extra byte avoids malloc(0). */
         if (meta == NULL) {
             return false;
         }
@@ -174,7 +181,7 @@ static bool is_text(struct slice name)
 {
     for (size_t i = 0; i < name.size; i++) {
         if ((uint8_t)name.data[i] < ' ' || name.data[i] == 0x7f) {
-            return false; /* It would forge lines of logs. */
+            return false; /* Control characters could be used to forge log lines. */
         }
     }
     return name.size > 0;
@@ -201,7 +208,7 @@ const char *gossip_refusal(struct gossip *gossip, const struct message *alive)
     if (!alive_read(alive, &said)) {
         return NULL;
     }
-    /* Most have the tags with which they came, and were looked at then. */
+    /* Unchanged tags were already checked when the member first announced them. */
     const char *reason = known != NULL && slice_equal(known->shown.meta, said.meta)
                              ? NULL
                              : tags_refusal(gossip, &said);
@@ -214,7 +221,7 @@ const char *gossip_refusal(struct gossip *gossip, const struct message *alive)
     return reason;
 }
 
-/* Whether one more may come now. */
+/* Counts a new member and returns whether the rate limit allows it. */
 static bool may_grow(struct gossip *gossip)
 {
     if (gossip->newcomer || gossip->now_us - gossip->grown_us > (uint64_t)GROWTH_MS * MS) {
@@ -236,8 +243,9 @@ static void hear_alive_self(struct gossip *gossip, const struct gossip_member *s
         gossip_refuse(gossip, said->name, &said->address, "it has this member's name");
         return;
     }
-    /* It speaks of an earlier life of this member, or of another host with its name. Against the
-     * latter it insists once only: two that always did would keep the pool busy. */
+    /* The message describes either this member before a restart or another host with the same name.
+     * Refute another host only once, because two hosts that kept refuting each other would flood
+     * the pool. */
     gossip->claimed |= elsewhere;
     if (elsewhere || said->incarnation > self->incarnation ||
         !slice_equal(said->meta, self->meta)) {
@@ -283,7 +291,9 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
         return;
     }
     if (member->state != STATE_UNKNOWN && said.incarnation <= member->shown.incarnation) {
-        if (member->state >= STATE_DEAD) { /* A stale rumour, or the beginning of another life. */
+        /* The message is either stale or from a member that has restarted. Send the member a
+         * suspect message, so that it raises its incarnation if it is running. */
+        if (member->state >= STATE_DEAD) {
             const struct message about = gossip_message_about(member);
             gossip_ask(gossip, &about, &said.address, ++gossip->number);
         }
@@ -308,7 +318,8 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
     if (joined || updated) {
         gossip_tell(gossip, joined ? GOSSIP_EVENT_JOINED : GOSSIP_EVENT_UPDATED, member);
     }
-    /* When most have failed, it was rather this member that was cut off: it asks for the rest. */
+    /* If most members appear to have failed, this member was probably the one cut off. A push/pull
+     * restores the others quickly. */
     if (was_failed && gossip->failed_count > gossip->alive_count) {
         gossip_sync_soon(gossip, 1);
     }
@@ -327,7 +338,7 @@ void gossip_member_revive(struct gossip *gossip, struct gossip_peer *member)
 
 /* --- suspect --- */
 
-/* How long a suspicion lasts from its start on, with so many confirmations (Lifeguard 4.2). */
+/* Returns the total duration of a suspicion with this many confirmations (Lifeguard 4.2). */
 static uint64_t suspicion_us(const struct gossip *gossip, uint32_t confirmations, uint32_t wanted)
 {
     const double nodes = (double)gossip->alive_count;
@@ -342,7 +353,8 @@ static uint64_t suspicion_us(const struct gossip *gossip, uint32_t confirmations
     return (uint64_t)fmax(least, most - (most - least) * share);
 }
 
-/* Notes who suspects; false if that is known, or nobody needs to know. */
+/* Records that `reporter` suspects the member. Returns false if the reporter is already recorded or
+ * no more confirmations are needed. */
 static bool suspicion_confirm(struct gossip *gossip, struct gossip_peer *member,
                               struct slice reporter)
 {
@@ -378,7 +390,7 @@ void gossip_hear_suspect(struct gossip *gossip, const struct message *suspect)
         return;
     }
     if (member->state == STATE_ALIVE) {
-        /* Who is suspected and who suspects cannot confirm. */
+        /* The suspected member and the first reporter cannot confirm the suspicion. */
         const uint32_t mult = gossip->timing.suspicion_mult;
         const uint32_t wanted = mult > 2 ? mult - 2 : 0;
 

@@ -1,5 +1,6 @@
-/* Streams: pings over TCP, and the push/pull, by which two members tell each other all they know. A
- * sealed message says in five bytes what it is and how long; the seal covers them, too. */
+/* Messages over TCP: pings, and the push/pull in which two members exchange their full state. An
+ * encrypted message starts with a five-byte header that holds its type and length. The
+ * authentication tag also covers this header. */
 
 #include <assert.h>
 #include <math.h>
@@ -8,20 +9,26 @@
 
 enum {
     SYNC_MS = 30000,
-    SYNC_AGAIN_MS = 1000,  /* at the earliest */
-    SYNC_NODE_MS = 30,     /* for each member: so it costs some 10 KB/s at most */
-    MISSED_MS = 4000,      /* in which news of a new member comes, if it does */
-    SYNC_SCALE_NODES = 32, /* from here on each doubling of the pool adds one interval */
+    SYNC_AGAIN_MS = 1000, /* minimum interval between two push/pulls */
+    /* Delay per member before an extra push/pull. It limits the traffic to about 10 KB/s. */
+    SYNC_NODE_MS = 30,
+    MISSED_MS = 4000, /* time within which the broadcast about a new member normally arrives */
+    /* Above this many members, each doubling of the pool adds SYNC_MS to the push/pull interval. */
+    SYNC_SCALE_NODES = 32,
     SEALED_HEAD_BYTES = 5,
-    NEWCOMERS_MAX = 64, /* suspects that are asked because of one push/pull: it may be forged */
-    INFLATED_STREAM_BYTES_MAX = 40 * 1024 * 1024, /* as later versions of memberlist */
+    /* Maximum number of unknown suspected members pinged because of one push/pull, which may be
+     * forged. */
+    NEWCOMERS_MAX = 64,
+    /* Maximum size of a TCP gossip message after decompression, as in later versions of
+     * memberlist. */
+    INFLATED_STREAM_BYTES_MAX = 40 * 1024 * 1024,
 };
 
 static const char unreadable[] = "the gossip message is malformed";
 
 /* --- framing --- */
 
-/* How long the sealed part is, as the head says. */
+/* Returns the length of the encrypted part, as stated in the header. */
 static size_t sealed_size(struct slice received)
 {
     size_t size = 0;
@@ -65,7 +72,7 @@ bool gossip_scan_stream(struct gossip_scan *scan, struct slice received)
     return whole && received.size - scan->at >= scan->tail;
 }
 
-/* Appends a message as a stream has it. */
+/* Appends a message in its TCP form, encrypting it if the configuration requires that. */
 static void stream_write(struct gossip *gossip, struct slice plain, struct buffer *out)
 {
     char head[SEALED_HEAD_BYTES] = {MESSAGE_ENCRYPT};
@@ -102,14 +109,15 @@ void gossip_call(struct gossip *gossip, const struct gossip_address *to, enum me
     buffer_deinit(&request);
 }
 
-/* What a stream's message is made of while it is read. */
+/* A received TCP message and the buffers used to decrypt and decompress it. */
 struct stream {
     struct buffer opened;
     struct buffer inflated;
-    struct slice message; /* borrows from one of them, or from what was received */
+    struct slice message; /* points into one of the buffers above or into the received bytes */
 };
 
-/* Returns NULL, or why the message cannot be taken. */
+/* Decrypts and unwraps a received message. Returns NULL on success, or the reason for rejecting
+ * it. */
 static const char *stream_read(const struct gossip *gossip, struct slice received,
                                struct stream *stream)
 {
@@ -146,7 +154,8 @@ static void stream_deinit(struct stream *stream)
 
 /* --- push/pull --- */
 
-/* Dead members are told, too: from this a member that has come back learns what to refute. */
+/* Appends a push/pull message. It includes dead members, so that a member that has returned learns
+ * what it must refute. */
 static void sync_write(struct gossip *gossip, bool join, struct buffer *out)
 {
     struct buffer plain = {0};
@@ -179,7 +188,7 @@ static void sync_write(struct gossip *gossip, bool join, struct buffer *out)
     buffer_deinit(&state);
 }
 
-/* One of the other's members, as if it had been heard of by gossip. */
+/* Merges one member from a push/pull as if the information had arrived by broadcast. */
 static void sync_merge_node(struct gossip *gossip, struct message *node)
 {
     struct gossip_address address;
@@ -190,7 +199,8 @@ static void sync_merge_node(struct gossip *gossip, struct message *node)
     } else if (node->state == STATE_LEFT) {
         gossip_hear_dead(gossip, node);
     } else if (gossip_find(gossip, node->name) != NULL) {
-        /* Nobody is buried on hearsay: the other may be the one that was cut off. */
+        /* Treat a dead member as only suspected, because the sender may be the one that was cut
+         * off. */
         gossip_hear_suspect(gossip, node);
     } else if (node->state == STATE_SUSPECT && gossip->newcomers++ < NEWCOMERS_MAX &&
                gossip_address_from(node->addr, node->port, &address)) {
@@ -198,8 +208,8 @@ static void sync_merge_node(struct gossip *gossip, struct message *node)
     }
 }
 
-/* Goes through a push/pull. Without `merge` it only looks for what speaks against taking it.
- * Returns NULL, or why it is refused. */
+/* Reads a push/pull message. If `merge` is false, only checks whether the message is acceptable.
+ * Returns NULL on success, or the reason for refusing it. */
 static const char *sync_read(struct gossip *gossip, struct slice sync, bool merge)
 {
     struct reader reader = reader_from(slice_from(sync.data + 1, sync.size - 1));
@@ -231,7 +241,7 @@ static const char *sync_read(struct gossip *gossip, struct slice sync, bool merg
     return reader.failed ? unreadable : NULL;
 }
 
-/* --- the host's connections --- */
+/* --- requests and responses --- */
 
 static bool sync_is_join(struct slice sync)
 {
@@ -256,7 +266,8 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
     } else if (stream.message.data[0] == MESSAGE_PUSH_PULL) {
         reason = sync_read(gossip, stream.message, false);
         if (reason == NULL) {
-            /* The answer is what was known before, so that the asker hears what is said of it. */
+            /* Write the response before merging, so that the requester sees what the pool believed
+             * about it. */
             sync_write(gossip, sync_is_join(stream.message), answer);
             (void)sync_read(gossip, stream.message, true);
         }
@@ -285,7 +296,8 @@ void gossip_join(struct gossip *gossip, struct buffer *request)
     sync_write(gossip, true, request);
 }
 
-/* Takes an answer that is no push/pull. Returns NULL, or why it is none that helps. */
+/* Processes a response that is not a push/pull. Returns NULL for an ack, or an error text
+ * otherwise. */
 static const char *answer_read(struct gossip *gossip, struct slice answer, struct errmsg *err)
 {
     struct reader reader = reader_from(answer);
@@ -333,7 +345,7 @@ bool gossip_answer(struct gossip *gossip, uint64_t now_us, struct slice answer, 
     return reason == NULL;
 }
 
-/* --- regularly --- */
+/* --- scheduling --- */
 
 void gossip_sync_soon(struct gossip *gossip, uint32_t within_ms)
 {

@@ -1,4 +1,4 @@
-/* The members: found by name in a hash table, and held in random order in an array. */
+/* The member table. A hash table finds members by name, and an array holds them in random order. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -43,7 +43,7 @@ bool gossip_member_is_at(const struct gossip *gossip, struct slice name,
            gossip_address_equal(&member->shown.address, address);
 }
 
-/* Makes room for one more member. */
+/* Ensures that there is capacity for one more member. Returns false if memory runs out. */
 static bool table_grow(struct gossip *gossip)
 {
     if (gossip->member_count < gossip->member_capacity) {
@@ -109,7 +109,8 @@ struct gossip_peer *gossip_member_add(struct gossip *gossip, struct slice name)
     *bucket = member;
     member->position = gossip->member_count;
     gossip->members[gossip->member_count++] = member;
-    /* At a random place, so that not all who hear of it at one time probe it at one time. */
+    /* Insert at a random position, so that the members that learn of a new member together do not
+     * all probe it at once. */
     members_swap(gossip, member->position, (size_t)gossip_random(gossip, gossip->member_count));
     return member;
 }
@@ -146,7 +147,8 @@ size_t gossip_member_pick(struct gossip *gossip, size_t wanted, const struct gos
 {
     size_t count = 0;
 
-    /* Enough tries to find all in a small pool; nobody goes through a big one. */
+    /* This many attempts usually find every member of a small pool. In a large pool the loop ends
+     * early. */
     for (size_t i = 0; i < 3 * gossip->member_count && count < wanted; i++) {
         struct gossip_peer *member = gossip->members[gossip_random(gossip, gossip->member_count)];
         bool fits = member != gossip->self && member != except && member->state <= STATE_SUSPECT;

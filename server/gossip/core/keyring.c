@@ -1,3 +1,5 @@
+/* Manages the gossip keyring, and encrypts and decrypts messages with AES-GCM. */
+
 #include "server/gossip/core/keyring.h"
 
 #include <assert.h>
@@ -18,7 +20,7 @@ static const EVP_CIPHER *cipher_of(size_t key_bytes)
     return NULL;
 }
 
-/* keyring->count if it is not there. */
+/* Returns the index of `key`, or keyring->count if it is not installed. */
 static size_t keyring_position(const struct gossip_keyring *keyring, struct slice key)
 {
     size_t position = 0;

@@ -1,8 +1,8 @@
 #ifndef SERVER_GOSSIP_CORE_KEYRING_H
 #define SERVER_GOSSIP_CORE_KEYRING_H
 
-/* The keys that seal gossip (Consul's `encrypt`): AES-GCM. The first key seals, each may open, so
- * that a running cluster can change its key. */
+/* The keys that encrypt gossip with AES-GCM (Consul's `encrypt` setting). The first key, called the
+ * primary key, encrypts. Any key can decrypt, so a running cluster can rotate its key. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -12,33 +12,45 @@
 #include "kv/util/slice.h"
 
 enum {
+    /* Maximum number of keys in the gossip keyring. */
     KEYRING_KEYS_MAX = 16,
+    /* Maximum size of a gossip key. */
     KEYRING_KEY_BYTES_MAX = 32,
     KEYRING_NONCE_BYTES = 12,
-    KEYRING_OVERHEAD_BYTES = 1 + KEYRING_NONCE_BYTES + 16, /* version, nonce; tag */
+    /* version byte, nonce and authentication tag */
+    KEYRING_OVERHEAD_BYTES = 1 + KEYRING_NONCE_BYTES + 16,
 };
 
 struct gossip_key {
-    uint8_t size; /* 16, 24 or 32 */
+    uint8_t size; /* 16, 24 or 32 bytes */
     char bytes[KEYRING_KEY_BYTES_MAX];
 };
 
-/* All zero: no keys. */
+/* A zeroed struct is an empty keyring. */
 struct gossip_keyring {
     size_t count;
     struct gossip_key keys[KEYRING_KEYS_MAX];
 };
 
-/* Each returns NULL, or why nothing has changed. */
-const char *keyring_install(struct gossip_keyring *keyring, struct slice key); /* known: no error */
-const char *keyring_use(struct gossip_keyring *keyring, struct slice key);     /* it seals now */
+/* Adds a copy of `key`. Installing a key that is already present succeeds and changes nothing.
+ * Returns NULL on success, or a static error text if the key has an invalid size or the keyring is
+ * full. */
+const char *keyring_install(struct gossip_keyring *keyring, struct slice key);
+/* Makes `key` the primary key. Returns NULL on success, or a static error text if the key is not
+ * installed. */
+const char *keyring_use(struct gossip_keyring *keyring, struct slice key);
+/* Removes `key` if it is installed. Returns NULL on success, or a static error text if it is the
+ * primary key. */
 const char *keyring_remove(struct gossip_keyring *keyring, struct slice key);
 
-/* Appends `plain` as sealed by the first key, KEYRING_OVERHEAD_BYTES longer. `extra` is not sent,
- * but whoever opens must know it. A nonce is used once. */
+/* Encrypts `plain` with the primary key and appends the result, which is KEYRING_OVERHEAD_BYTES
+ * longer. `extra` is additional authenticated data: it is not included in the result, but the
+ * receiver needs it to decrypt. The keyring must not be empty, and a nonce must never be reused.
+ * Sets `out->failed` on error. */
 void keyring_seal(const struct gossip_keyring *keyring, const uint8_t nonce[KEYRING_NONCE_BYTES],
                   struct slice plain, struct slice extra, struct buffer *out);
-/* Appends what was sealed. False: no key fits, or a bit is wrong; nothing was appended. */
+/* Decrypts `sealed` by trying each key, and appends the plaintext. Returns false and appends
+ * nothing if no key matches, the data was altered, or memory runs out. */
 bool keyring_open(const struct gossip_keyring *keyring, struct slice sealed, struct slice extra,
                   struct buffer *out);
 

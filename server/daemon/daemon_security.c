@@ -266,6 +266,8 @@ int daemon_security_start(struct daemon *daemon, struct errmsg *err)
     }
     (void)snprintf(daemon->trust.server_name, sizeof(daemon->trust.server_name), "server.%s.%s",
                    config->datacenter, config->dns.domain);
+    /* The configuration has validated the address. */
+    (void)stream_address(config->bind_addr, 0, &daemon->trust.source);
     daemon->https.addresses =
         config->https_address != NULL ? config->https_address : config->client_addr;
     daemon->https.port = config->https_port;

@@ -63,7 +63,8 @@ struct pool {
     uv_udp_t udp;
     uv_timer_t timer;
     struct stream_listener listener;
-    size_t handles; /* number of open handles and pending name lookups */
+    struct sockaddr_storage source; /* connections leave from the same address as datagrams */
+    size_t handles;                 /* number of open handles and pending name lookups */
     bool closing;
     LIST_HEAD(exchanges, exchange) exchanges;
     size_t exchange_count;
@@ -359,8 +360,8 @@ static bool exchange_ask(struct pool *pool, const struct gossip_address *to, str
     }
     buffer_append_slice(&exchange->sent, request);
     address_to_socket(to, &address);
-    const int rc = stream_connect(&exchange->stream, pool->loop, (struct sockaddr *)&address,
-                                  &exchange_handlers, exchange);
+    const int rc = stream_connect_from(&exchange->stream, pool->loop, &pool->source,
+                                       (struct sockaddr *)&address, &exchange_handlers, exchange);
     if (rc < 0) {
         exchange_end(exchange, uv_strerror(rc));
     }
@@ -661,6 +662,7 @@ static int pool_listen(struct pool *pool, const char *bind_addr, uint16_t port, 
 {
     struct sockaddr_storage address;
 
+    (void)stream_address(bind_addr, 0, &pool->source); /* The next call reports a bad address. */
     int rc = stream_address(bind_addr, port, &address);
     if (rc == 0) {
         rc = uv_udp_bind(&pool->udp, (struct sockaddr *)&address, 0);

@@ -447,7 +447,8 @@ int port_connect(const struct trust *trust, struct stream *stream, uv_loop_t *lo
                  const struct sockaddr *address, const struct stream_handlers *handlers,
                  void *context)
 {
-    const int rc = stream_connect(stream, loop, address, handlers, context);
+    const int rc = stream_connect_from(stream, loop, trust != NULL ? &trust->source : NULL, address,
+                                       handlers, context);
 
     if (rc != 0 || trust == NULL || (!trust->verify_outgoing && !trust->key_outgoing)) {
         return rc;

@@ -44,6 +44,8 @@ struct trust {
     bool key_outgoing;        /* we call with it */
     struct cidr_list allowed; /* where callers may come from */
     struct cidr_list keyless; /* from where Consul's protocols need no key */
+    /* Outgoing connections leave from this address (bind_addr); see stream_connect_from. */
+    struct sockaddr_storage source;
 };
 
 /* As stream_connect, to a server port: on_connect comes when the server is known as `trust`

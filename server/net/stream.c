@@ -79,9 +79,73 @@ static void stream_on_connect(uv_connect_t *connect, int status)
     }
 }
 
+enum address_scope { SCOPE_NONE, SCOPE_LOOPBACK, SCOPE_NETWORK };
+
+/* SCOPE_NONE stands for anything that is not one host's address in its own family: a wildcard, an
+ * IPv4-mapped IPv6 address, a Unix socket. */
+static enum address_scope address_scope(const struct sockaddr *address)
+{
+    if (address->sa_family == AF_INET) {
+        const uint32_t ip =
+            ntohl(((const struct sockaddr_in *)(const void *)address)->sin_addr.s_addr);
+
+        if (ip == INADDR_ANY) {
+            return SCOPE_NONE;
+        }
+        return ip >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET ? SCOPE_LOOPBACK : SCOPE_NETWORK;
+    }
+    if (address->sa_family == AF_INET6) {
+        const struct in6_addr *ip =
+            &((const struct sockaddr_in6 *)(const void *)address)->sin6_addr;
+
+        if (IN6_IS_ADDR_UNSPECIFIED(ip) || IN6_IS_ADDR_V4MAPPED(ip)) {
+            return SCOPE_NONE;
+        }
+        return IN6_IS_ADDR_LOOPBACK(ip) ? SCOPE_LOOPBACK : SCOPE_NETWORK;
+    }
+    return SCOPE_NONE;
+}
+
+static bool source_reaches(const struct sockaddr *source, const struct sockaddr *target)
+{
+    return source->sa_family == target->sa_family && address_scope(target) != SCOPE_NONE &&
+           address_scope(source) >= address_scope(target);
+}
+
+/* Gives the stream a socket that is bound to `source`. */
+static int stream_bind(struct stream *stream, const struct sockaddr *source)
+{
+    const int on = 1;
+    const socklen_t size =
+        source->sa_family == AF_INET ? sizeof(struct sockaddr_in) : sizeof(struct sockaddr_in6);
+    const int fd = socket(source->sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+
+    if (fd < 0) {
+        return uv_translate_sys_error(errno);
+    }
+    /* Let connect() choose the port, so that connections to different peers can share one. Without
+     * the option, bind() still works but reserves a port for each connection. */
+    (void)setsockopt(fd, IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, &on, sizeof(on));
+    const int rc = bind(fd, source, size) == 0 ? uv_tcp_open(&stream->uv.tcp, fd)
+                                               : uv_translate_sys_error(errno);
+
+    if (rc != 0) {
+        (void)close(fd);
+    }
+    return rc;
+}
+
 int stream_connect(struct stream *stream, uv_loop_t *loop, const struct sockaddr *address,
                    const struct stream_handlers *handlers, void *context)
 {
+    return stream_connect_from(stream, loop, NULL, address, handlers, context);
+}
+
+int stream_connect_from(struct stream *stream, uv_loop_t *loop,
+                        const struct sockaddr_storage *source, const struct sockaddr *address,
+                        const struct stream_handlers *handlers, void *context)
+{
+    const struct sockaddr *from = (const struct sockaddr *)source;
     uv_connect_t *connect = malloc(sizeof(*connect));
     int rc = 0;
 
@@ -94,7 +158,12 @@ int stream_connect(struct stream *stream, uv_loop_t *loop, const struct sockaddr
                         ((const struct sockaddr_un *)(const void *)address)->sun_path,
                         stream_on_connect);
     } else {
-        rc = uv_tcp_connect(connect, &stream->uv.tcp, address, stream_on_connect);
+        if (from != NULL && source_reaches(from, address)) {
+            rc = stream_bind(stream, from);
+        }
+        if (rc == 0) {
+            rc = uv_tcp_connect(connect, &stream->uv.tcp, address, stream_on_connect);
+        }
     }
     if (rc != 0) {
         free(connect);

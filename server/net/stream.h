@@ -116,6 +116,14 @@ void stream_address_bytes(const struct sockaddr_storage *address, unsigned char 
 int stream_connect(struct stream *stream, uv_loop_t *loop, const struct sockaddr *address,
                    const struct stream_handlers *handlers, void *context);
 
+/* Like stream_connect, but the connection leaves from `source` (borrowed; its port must be 0). The
+ * kernel chooses the source if `source` is NULL, zeroed or a wildcard, or if it cannot reach
+ * `address`: the families differ, or only `source` is a loopback address.
+ * UV_EADDRNOTAVAIL: this host does not have the address `source`. */
+int stream_connect_from(struct stream *stream, uv_loop_t *loop,
+                        const struct sockaddr_storage *source, const struct sockaddr *address,
+                        const struct stream_handlers *handlers, void *context);
+
 /* From now on all goes through TLS; on_secure tells when: until then neither reads nor writes.
  * Takes `tls` (tls.h), in any case. */
 int stream_secure(struct stream *stream, struct tls *tls);

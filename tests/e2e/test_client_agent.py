@@ -1,12 +1,13 @@
 """Client agents: what a program on their host asks them is answered as by a server, whatever happens to the servers."""
 import json
 import os
+import socket
 import threading
 import time
 
 import pytest
 
-from cluster import PATIENT, Cluster, wait_for
+from cluster import PATIENT, SERF_PORT, Cluster, wait_for
 
 
 @pytest.fixture(scope="module")
@@ -200,3 +201,23 @@ def test_only_who_leaves_is_gone(cluster):
     wait_for("the agent has left", lambda: status() in (3, None), 60)
     wait_for("its node is gone", lambda: (server.get_json("/v1/catalog/node/" + agent.name) or {}).get("Node") is None, 60)
     assert agent.log().count("Synced node info") <= 3, "it must not come back as long as the agent runs"
+
+
+def test_connections_to_the_server_port_leave_from_bind_addr():
+    """The servers admit only the members' addresses. Left alone, the kernel would choose 127.0.0.1."""
+    cluster = Cluster(size=3, extra=dict(PATIENT))
+    cluster.extra["rpc_allowed_cidrs"] = [cluster.network + "0/24"]
+    with cluster:
+        cluster.wait_leader()
+        cluster.start_agent().store("a", "1")
+
+
+def test_gossip_connections_leave_from_bind_addr(cluster, agent):
+    with socket.create_server((cluster.network + "200", SERF_PORT)) as listener:
+        listener.settimeout(60)
+        join = threading.Thread(target=agent.request, args=("PUT", "/v1/agent/join/" + listener.getsockname()[0]))
+        join.start()
+        connection, (source, _) = listener.accept()
+        connection.close()
+        join.join()
+    assert source == agent.address

@@ -347,6 +347,60 @@ static void who_gives_up_connecting_hears_of_it_no_more(void **state)
     assert_int_equal(close(full), 0);
 }
 
+static void a_connection_leaves_from_its_source_if_that_can_reach_the_target(void **state)
+{
+    static const struct {
+        const char *source, *target, *seen;
+    } cases[] = {
+        {"127.0.0.7", "127.0.0.1", "127.0.0.7"},  {"0.0.0.0", "127.0.0.1", "127.0.0.1"},
+        {"::", "127.0.0.1", "127.0.0.1"},         {"2001:db8::1", "127.0.0.1", "127.0.0.1"},
+        {"::1", "::ffff:127.0.0.1", "127.0.0.1"},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct sockaddr_storage source, target, peer;
+        struct pair pair;
+        char seen[INET6_ADDRSTRLEN];
+
+        pair_init(&pair);
+        assert_int_equal(stream_address(cases[i].source, 0, &source), 0);
+        assert_int_equal(
+            stream_address(cases[i].target, stream_listener_port(&pair.listener), &target), 0);
+        assert_int_equal(stream_connect_from(&pair.client.stream, &pair.loop, &source,
+                                             (struct sockaddr *)&target, &end_handlers,
+                                             &pair.client),
+                         0);
+        loop_until(&pair.loop, pair.client.status != 0 || (pair.client.up && pair.server.up));
+        assert_int_equal(pair.client.status, 0);
+        assert_int_equal(stream_peer(&pair.server.stream, &peer), 0);
+        assert_int_equal(uv_ip_name((struct sockaddr *)&peer, seen, sizeof(seen)), 0);
+        assert_string_equal(seen, cases[i].seen);
+        pair_shut(&pair);
+    }
+}
+
+static void a_source_that_this_host_does_not_have_is_an_error(void **state)
+{
+    static const char *const cases[][2] = {{"192.0.2.1", "127.0.0.1"}, {"2001:db8::1", "::1"}};
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct sockaddr_storage source, target;
+        struct pair pair;
+
+        pair_init(&pair);
+        assert_int_equal(stream_address(cases[i][0], 0, &source), 0);
+        assert_int_equal(stream_address(cases[i][1], stream_listener_port(&pair.listener), &target),
+                         0);
+        assert_int_equal(stream_connect_from(&pair.client.stream, &pair.loop, &source,
+                                             (struct sockaddr *)&target, &end_handlers,
+                                             &pair.client),
+                         UV_EADDRNOTAVAIL);
+        pair_shut(&pair);
+    }
+}
+
 static void a_unix_socket_is_a_stream_like_others(void **state)
 {
     struct sockaddr_un name = {.sun_family = AF_UNIX};
@@ -408,6 +462,8 @@ int main(void)
         cmocka_unit_test(a_close_gives_back_every_write_that_waits),
         cmocka_unit_test(a_port_where_nobody_listens_refuses),
         cmocka_unit_test(who_gives_up_connecting_hears_of_it_no_more),
+        cmocka_unit_test(a_connection_leaves_from_its_source_if_that_can_reach_the_target),
+        cmocka_unit_test(a_source_that_this_host_does_not_have_is_an_error),
         cmocka_unit_test(a_unix_socket_is_a_stream_like_others),
         cmocka_unit_test(a_stream_of_zeros_takes_all_and_says_nothing),
     };

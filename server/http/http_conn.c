@@ -534,6 +534,11 @@ bool http_conn_ends(const struct http_conn *conn)
     return conn->eof && conn->in.size <= request && conn->ahead.size == 0;
 }
 
+bool http_conn_body_is_uncertain(const struct http_conn *conn)
+{
+    return conn->expects_continue && !conn->complete;
+}
+
 /* The client has closed its side: answers what it asked before, then ends the connection. */
 static void conn_on_eof(struct http_conn *conn)
 {

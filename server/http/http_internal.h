@@ -349,6 +349,10 @@ uint16_t http_server_port(const struct http_server *http);
 bool http_conn_sleeps(const struct http_conn *conn);
 /* Whether no request follows the current one: the client has closed its side. */
 bool http_conn_ends(const struct http_conn *conn);
+/* Whether the request has "Expect: 100-continue" and its body has not been read. A final response
+ * must then close the connection: the client may or may not send the body, so the start of the
+ * next request is unknown (RFC 9110 10.1.1). */
+bool http_conn_body_is_uncertain(const struct http_conn *conn);
 /* Closes it at once; a request that waits is cancelled. */
 void http_conn_close(struct http_conn *conn);
 /* Closes it after the queued answer was written, and the input that still comes was dropped. */

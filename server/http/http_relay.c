@@ -69,7 +69,7 @@ static bool relay_closes(struct slice head)
     return memmem(head.data, head.size, line.data, line.size) != NULL;
 }
 
-/* Ends the head with a word to the client that this agent stops. `line_end`: of its last line. */
+/* Adds "Connection: close" to the head, whose last header line ends at `line_end`. */
 static struct slice relay_say_close(struct http_relay *relay, struct slice bytes, size_t line_end)
 {
     struct buffer out = {0};
@@ -100,7 +100,8 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
         if (!slice_starts_with(head, SLICE_LITERAL("HTTP/1.1 1"))) {
             relay->headed = true;
             conn->close_after = relay_closes(head);
-            if (conn->http->draining && !conn->close_after) {
+            /* Servers up to 0.3.0 do not close after an uncertain body, so check it here too. */
+            if (!conn->close_after && (conn->http->draining || http_conn_body_is_uncertain(conn))) {
                 conn->close_after = true;
                 bytes = relay_say_close(relay, bytes, head.size - 2);
             }

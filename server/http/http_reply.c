@@ -103,7 +103,7 @@ static void put_meta(struct buffer *out, const struct http_meta *meta, bool deni
 static bool reply_closes(const struct http_conn *conn)
 {
     if (conn->close_after || !conn->keep_alive || (conn->http->draining && conn->agent == NULL) ||
-        http_conn_ends(conn)) {
+        http_conn_ends(conn) || http_conn_body_is_uncertain(conn)) {
         return true; /* A client agent's own clients go on with it when this server stops. */
     }
     /* Closes rather than read a large body that the handler did not want. */

@@ -370,6 +370,30 @@ static void test_a_body_is_told_to_come_by_the_server(void **state)
     free(body);
 }
 
+static void test_a_response_before_an_expected_body_closes_the_connection(void **state)
+{
+#define EXPECT(start, framing) start HEAD_END "Expect: 100-continue\r\n" framing "\r\n\r\n"
+    static const char *const requests[] = {
+        EXPECT("PUT /v1/kv/", "Transfer-Encoding: chunked"), /* The server rejects it. */
+        EXPECT("GET /v1/kv/a", "Content-Length: 1"),         /* The server ignores the body. */
+        EXPECT("PUT /v1/nonsense", "Transfer-Encoding: chunked"),
+        EXPECT("PATCH /v1/kv/a", "Content-Length: 1"),
+    };
+#undef EXPECT
+    struct relay *relay = *state;
+
+    for (size_t i = 0; i < sizeof(requests) / sizeof(requests[0]); i++) {
+        struct client client;
+
+        client_open(&relay->fixture, &client);
+        client_send(&relay->fixture, &client, requests[i]);
+        client_expect(&relay->fixture, &client, "\r\nDate: ", 1);
+        assert_int_equal(count_text(&client, "Connection: close\r\n"), 1);
+        client_expect_close(&relay->fixture, &client);
+        client_close(&client);
+    }
+}
+
 static void test_sessions_are_of_the_agents_node(void **state)
 {
     struct relay *relay = *state;
@@ -460,6 +484,7 @@ int main(void)
         RELAY_TEST(test_server_without_a_leader_is_left),
         RELAY_TEST(test_agents_spread_anew_now_and_then),
         RELAY_TEST(test_a_body_is_told_to_come_by_the_server),
+        RELAY_TEST(test_a_response_before_an_expected_body_closes_the_connection),
         RELAY_TEST(test_sessions_are_of_the_agents_node),
         RELAY_TEST(test_calls_of_the_agent_itself),
     };

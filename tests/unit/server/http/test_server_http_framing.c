@@ -117,6 +117,9 @@ static const struct framing_case cases[] = {
     {"100-continue with its body is not told to go on",
      "PUT /v1/kv/a HTTP/1.1\r\n" HOST "Expect: 100-continue\r\nContent-Length: 3\r\n\r\nabc",
      "200 OK", "true", false},
+    {"100-continue without a body keeps the connection",
+     "PUT /v1/none HTTP/1.1\r\n" HOST "Expect: 100-continue\r\nContent-Length: 0\r\n\r\n",
+     "404 Not Found", NULL, false},
     {"another expectation fails", "PUT /v1/kv/a HTTP/1.1\r\n" HOST "Expect: 200-ok\r\n\r\n",
      "417 Expectation Failed", NULL, true},
 
@@ -287,6 +290,34 @@ static void a_body_that_will_be_refused_is_not_told_to_come(void **state)
     client_expect(fixture, &client, "HTTP/1.1 413 ", 1);
     assert_int_equal(count_text(&client, "100 Continue"), 0);
     client_close(&client);
+}
+
+/* The client need not send the body after a final response, so what follows may be a request. */
+static void a_response_before_an_expected_body_closes_the_connection(void **state)
+{
+    static const char *const starts[] = {
+        "PUT /v1/kv/",          "PUT /v1/kv/a?cas=x", "PUT /v1//kv/a",        "PUT /v1/none",
+        "PUT /v1/status/peers", "PATCH /v1/kv/a",     "GET /v1/status/peers", "DELETE /v1/kv/a",
+    };
+    static const char *const framings[] = {"Content-Length: 1", "Transfer-Encoding: chunked"};
+    struct http_fixture *fixture = *state;
+
+    for (size_t i = 0; i < 2 * sizeof(starts) / sizeof(starts[0]); i++) {
+        struct client client;
+        char requests[256];
+
+        client_open(fixture, &client);
+        (void)snprintf(requests, sizeof(requests),
+                       FOLLOW "%s HTTP/1.1\r\n" HOST "Expect: 100-continue\r\n%s\r\n\r\n",
+                       starts[i / 2], framings[i % 2]);
+        client_send(fixture, &client, requests);
+        client_expect(fixture, &client, "\r\nDate: ", 2);
+        assert_int_equal(count_text(&client, "Connection: close\r\n"), 1);
+        client_send(fixture, &client, FOLLOW);
+        client_expect_close(fixture, &client);
+        assert_int_equal(count_text(&client, "HTTP/1.1 "), 2);
+        client_close(&client);
+    }
 }
 
 /* --- hygiene --- */
@@ -483,6 +514,7 @@ int main(void)
         TEST(unprintable_bytes_of_a_key_are_taken_when_the_settings_say_so),
         TEST(a_body_that_waits_for_100_is_told_to_come),
         TEST(a_body_that_will_be_refused_is_not_told_to_come),
+        TEST(a_response_before_an_expected_body_closes_the_connection),
         TEST(a_raw_value_is_never_a_page),
         TEST(what_a_client_sent_comes_back_as_text_alone),
         TEST(a_body_in_drops_does_not_renew_its_time),

@@ -5,6 +5,8 @@
  * of the configuration and all buffers; only the server's configuration and the wish to stop come
  * from outside. */
 
+/* The replacements of the deprecated calls do not exist in c-ares 1.18 (Debian 12). */
+#define CARES_NO_DEPRECATED
 #include <ares.h>
 #include <netinet/in.h>
 #include <pthread.h>
@@ -289,17 +291,22 @@ struct dns_upstream {
     enum dns_upstream_state state;
     enum dns_upstream_kind kind; /* of the channel; DNS_UPSTREAM_KINDS: there is none */
     ares_channel channel;        /* owned */
-    uint32_t timeout_ms;         /* likewise of the channel */
     uint64_t asked_ms;           /* when it was used last */
     struct dns_worker *worker;
-    const uint8_t *question; /* borrowed while it waits */
+    struct sockaddr_storage address; /* of the recursor */
+    const uint8_t *question;         /* borrowed while it waits */
     size_t question_size;
-    uint16_t id; /* drawn for this attempt */
-    int udp_fd;  /* -1: none is open */
-    int watched_fd;
-    uint32_t watched_events;
-    bool unwatched;      /* epoll did not take a socket */
-    bool more;           /* a stream gave all that was asked of it */
+    uint16_t id;             /* drawn for this attempt */
+    bool chase;              /* asked as DNS_UPSTREAM_CHASE; `kind` changes if it moves to TCP */
+    bool pending;            /* c-ares holds the placeholder query */
+    bool written;            /* the whole query has been sent */
+    int fd;                  /* -1: none is open */
+    uint32_t watched_events; /* 0: the socket is not in epoll */
+    uint64_t deadline_ms;
+    size_t sent;        /* bytes of the query, with TCP's length prefix */
+    size_t frame_bytes; /* received over TCP, first into `length` and then into `body` */
+    uint8_t length[DNS_FRAME_BYTES];
+    uint8_t *body;       /* owned */
     size_t received;     /* bytes of the message in the worker's TCP buffer */
     size_t question_end; /* where its records begin */
     uint8_t *cut;        /* owned; a truncated answer, for when TCP fails */

@@ -1,18 +1,16 @@
-/* One question to one recursor, through c-ares: sockets, queues, frames of TCP, truncation and
- * time.
+/* One query to one recursor. c-ares opens, connects and closes the socket and reports when to
+ * write; the messages and the timeout are handled here.
  *
- * Which code of an answer ends the search is our business (dns_forward.c), so a channel is given
- * one server, one try, and passes every code (ARES_FLAG_NOCHECKRESP). As releases before 1.20 keep
- * one UDP socket per server and channel, each question has a channel of its own while it waits,
- * hence a source port of its own (RFC 5452); an idle channel has no socket and is used again,
- * because one is 75 KB. Every option that c-ares would look up elsewhere is set, so that it reads
- * neither /etc/resolv.conf nor the environment.
+ * A forwarder must pass messages on unchanged, and c-ares is a stub resolver that does not. Version
+ * 1.34 parses and rewrites both the query and the response, replaces the id and the EDNS cookie,
+ * rejects some valid names, caches responses, and derives its timeout from earlier response times.
+ * Most of that cannot be switched off. Therefore c-ares only gets a placeholder query, our send
+ * function writes the real one in its place, and responses are read directly from the socket. This
+ * works the same way with every version, whichever headers the program was built with.
  *
- * Our socket functions see each datagram first: what does not answer the question never reaches
- * c-ares, a failing code ends the attempt at once (c-ares would repeat a question that got FORMERR
- * without its last eleven bytes, taking them for EDNS), and the whole datagram is kept, of which
- * c-ares takes 4096 bytes.
- */
+ * Each waiting query has a channel of its own, hence a source port of its own (RFC 5452). An idle
+ * channel has no socket and is reused, because a channel takes up to 75 KB. dns_forward.c chooses
+ * the next recursor, so a channel has one server and one try. */
 
 #include <assert.h>
 #include <errno.h>
@@ -27,15 +25,12 @@
 
 enum {
     RCODE_MASK = 0xf,
-    SOCKETS_MAX = 2, /* of a channel: UDP, and TCP after truncation */
-    /* Up to this questions stay on UDP, and so much of a datagram c-ares takes. */
-    CHANNEL_UDP_BYTES = 4096,
-    /* c-ares goes through every second since a channel was used last: an old one is made anew. */
+    /* c-ares 1.18 iterates over every second since a channel was last used, so replace old ones. */
     CHANNEL_IDLE_MS_MAX = 600000,
 };
 
-static_assert((int)DNS_UDP_QUERY_BYTES_MAX <= CHANNEL_UDP_BYTES,
-              "no question leaves its transport");
+/* What c-ares is asked to send: a query for the NS records of the root. */
+static const uint8_t placeholder[] = {0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 1};
 
 /* --- answers --- */
 
@@ -44,7 +39,6 @@ enum match { MATCH_NOT, MATCH_FAILURE, MATCH_ANSWER };
 /* Whether the message answers what was asked; then `question_end` is set. */
 static enum match upstream_match(struct dns_upstream *upstream, const uint8_t *message, size_t size)
 {
-    const bool chase = upstream->kind == DNS_UPSTREAM_CHASE;
     struct dns_reader reader = dns_reader_from(message, size);
     struct dns_reader asked = dns_reader_from(upstream->question, upstream->question_size);
     struct dns_name_text name, asked_name;
@@ -52,7 +46,7 @@ static enum match upstream_match(struct dns_upstream *upstream, const uint8_t *m
     const uint16_t flags = dns_reader_u16(&reader);
     const uint16_t question_count = dns_reader_u16(&reader);
     const unsigned rcode = flags & RCODE_MASK;
-    const bool failure = !chase && rcode != DNS_NOERROR && rcode != DNS_NXDOMAIN;
+    const bool failure = !upstream->chase && rcode != DNS_NOERROR && rcode != DNS_NXDOMAIN;
 
     (void)dns_reader_bytes(&reader, 6);
     if (reader.failed || id != upstream->id || (flags & DNS_FLAG_QR) == 0) {
@@ -83,52 +77,45 @@ static uint8_t *upstream_message(const struct dns_upstream *upstream)
     return upstream->worker->tcp_out + DNS_FRAME_BYTES;
 }
 
-/* c-ares is done with the question; called from within it, so the channel must stay. */
+/* c-ares has dropped the placeholder: it was cancelled, or the socket failed. */
 static void upstream_on_end(void *context, int status, int timeouts, unsigned char *message,
                             int size)
 {
     struct dns_upstream *upstream = context;
 
+    (void)status;
     (void)timeouts;
-    if (upstream->state != DNS_UPSTREAM_WAITING) {
-        return; /* We have ended it ourselves. */
-    }
-    upstream->state = DNS_UPSTREAM_FAILED;
-    if (status != ARES_SUCCESS) {
-        return;
-    }
-    if (upstream->received == 0) { /* It came over TCP. */
-        assert(size > 0 && size <= DNS_MESSAGE_BYTES_MAX);
-        if (upstream_match(upstream, message, (size_t)size) != MATCH_ANSWER) {
-            return;
-        }
-        upstream->received = (size_t)size;
-        memcpy(upstream_message(upstream), message, upstream->received);
-    }
-    upstream->state = DNS_UPSTREAM_ANSWERED;
+    (void)message;
+    (void)size;
+    upstream->pending = false;
 }
 
-/* --- sockets, as c-ares wants them --- */
+/* --- socket functions for c-ares --- */
+
+static bool upstream_is_tcp(const struct dns_upstream *upstream)
+{
+    return upstream->kind == DNS_UPSTREAM_TCP;
+}
 
 static ares_socket_t upstream_socket(int family, int type, int protocol, void *context)
 {
     struct dns_upstream *upstream = context;
-    const int fd = socket(family, type | SOCK_NONBLOCK | SOCK_CLOEXEC, protocol);
 
-    if (type == SOCK_DGRAM) {
-        upstream->udp_fd = fd;
-    }
-    return fd;
+    /* The client's transport decides, even if RES_OPTIONS makes c-ares ask for TCP ("use-vc"). */
+    type = upstream_is_tcp(upstream) ? SOCK_STREAM : SOCK_DGRAM;
+    upstream->fd = socket(family, type | SOCK_NONBLOCK | SOCK_CLOEXEC, protocol);
+    upstream->watched_events = 0;
+    return upstream->fd;
 }
 
 static int upstream_close_socket(ares_socket_t fd, void *context)
 {
     struct dns_upstream *upstream = context;
 
-    if (fd == upstream->udp_fd) { /* The next stream may have its number. */
-        upstream->udp_fd = -1;
+    if (fd == upstream->fd) {
+        upstream->fd = -1;
     }
-    return close(fd); /* Leaves epoll, too. */
+    return close(fd); /* This also removes it from epoll. */
 }
 
 static int upstream_connect(ares_socket_t fd, const struct sockaddr *address, ares_socklen_t size,
@@ -138,53 +125,48 @@ static int upstream_connect(ares_socket_t fd, const struct sockaddr *address, ar
     return connect(fd, address, size);
 }
 
+/* Writes the real query, and reports the placeholder in `vectors` as sent once all of it is out. */
 static ares_ssize_t upstream_send(ares_socket_t fd, const struct iovec *vectors, int count,
                                   void *context)
 {
-    struct iovec copies[1]; /* One question, one piece; what is left is sent when there is room. */
-    const struct msghdr message = {.msg_iov = copies, .msg_iovlen = 1};
+    struct dns_upstream *upstream = context;
+    uint8_t frame[DNS_FRAME_BYTES + DNS_UDP_QUERY_BYTES_MAX];
+    struct dns_writer writer = {.data = frame, .limit = sizeof(frame)};
 
-    (void)context;
-    assert(count >= 1);
-    copies[0] = vectors[0];
-    return sendmsg(fd, &message, MSG_NOSIGNAL);
+    assert(count == 1);
+    if (upstream_is_tcp(upstream)) {
+        dns_writer_u16(&writer, (uint16_t)upstream->question_size);
+    }
+    dns_writer_u16(&writer, upstream->id);
+    dns_writer_bytes(&writer, upstream->question + 2, upstream->question_size - 2);
+    assert(!writer.failed);
+    while (upstream->sent < writer.size) {
+        const ssize_t rc =
+            send(fd, frame + upstream->sent, writer.size - upstream->sent, MSG_NOSIGNAL);
+
+        if (rc < 0) {
+            return -1;
+        }
+        upstream->sent += (size_t)rc;
+    }
+    upstream->written = true;
+    return (ares_ssize_t)vectors[0].iov_len;
 }
 
+/* c-ares never sees a response, so it has nothing to cache, retry or adapt its timeout to. */
 static ares_ssize_t upstream_receive(ares_socket_t fd, void *data, size_t size, int flags,
                                      struct sockaddr *from, ares_socklen_t *from_size,
                                      void *context)
 {
-    struct dns_upstream *upstream = context;
-
-    if (fd != upstream->udp_fd) {
-        const ssize_t got = recv(fd, data, size, flags);
-
-        upstream->more = got == (ssize_t)size;
-        return got;
-    }
-    if (upstream->received > 0) { /* One in a turn, whatever the recursor sends. */
-        errno = EAGAIN;
-        return -1;
-    }
-    uint8_t *message = upstream_message(upstream);
-    const ssize_t rc = recvfrom(fd, message, DNS_MESSAGE_BYTES_MAX, flags, from, from_size);
-
-    if (rc < 0) {
-        return -1;
-    }
-    switch (upstream_match(upstream, message, (size_t)rc)) {
-    case MATCH_NOT: /* It may be somebody's guess: the wait goes on. */
-        errno = EAGAIN;
-        return -1;
-    case MATCH_FAILURE:
-        errno = ECONNREFUSED; /* c-ares gives the server up. */
-        return -1;
-    case MATCH_ANSWER:
-        break;
-    }
-    upstream->received = (size_t)rc;
-    memcpy(data, message, upstream->received < size ? upstream->received : size);
-    return upstream->received < size ? rc : (ares_ssize_t)size;
+    (void)fd;
+    (void)data;
+    (void)size;
+    (void)flags;
+    (void)from;
+    (void)from_size;
+    (void)context;
+    errno = EAGAIN;
+    return -1;
 }
 
 static const struct ares_socket_functions socket_functions = {
@@ -195,105 +177,83 @@ static const struct ares_socket_functions socket_functions = {
     .asendv = upstream_send,
 };
 
-/* A stream is opened to be written to, of which c-ares tells a moment later; until it is written,
- * nothing is read. */
-static void upstream_on_socket(void *context, ares_socket_t fd, int readable, int writable)
-{
-    struct dns_upstream *upstream = context;
-    const bool added = fd != upstream->watched_fd;
-    struct epoll_event event = {.data.ptr = &upstream->source};
-
-    if (!readable && !writable) {
-        upstream->watched_fd = -1;
-        return;
-    }
-    event.events = writable || (added && fd != upstream->udp_fd) ? EPOLLOUT : EPOLLIN;
-    if (!added && event.events == upstream->watched_events) {
-        return;
-    }
-    upstream->watched_fd = fd;
-    upstream->watched_events = event.events;
-    if (epoll_ctl(upstream->worker->epoll_fd, added ? EPOLL_CTL_ADD : EPOLL_CTL_MOD, fd, &event) !=
-        0) {
-        upstream->unwatched = true;
-    }
-}
-
 /* --- channels --- */
 
-static int channel_flags(enum dns_upstream_kind kind)
+static void channel_destroy(struct dns_upstream *upstream)
 {
-    const int flags = ARES_FLAG_NOSEARCH | ARES_FLAG_NOALIASES | ARES_FLAG_NOCHECKRESP;
-
-    switch (kind) {
-    case DNS_UPSTREAM_UDP:
-        /* Truncated answers are passed on. EDNS says only that more than 512 bytes are no
-         * truncation; questions are sent as they are. */
-        return flags | ARES_FLAG_IGNTC | ARES_FLAG_EDNS;
-    case DNS_UPSTREAM_TCP:
-        return flags | ARES_FLAG_USEVC;
-    case DNS_UPSTREAM_CHASE:
-    case DNS_UPSTREAM_KINDS:
-        break;
+    if (upstream->kind != DNS_UPSTREAM_KINDS) {
+        ares_destroy(upstream->channel);
+        upstream->channel = NULL;
+        upstream->pending = false;
+        upstream->kind = DNS_UPSTREAM_KINDS;
     }
-    return flags; /* UDP, then TCP */
 }
 
-/* Makes the upstream's channel one of this kind, if it is not. */
+/* Makes sure that the upstream has a channel of this kind. */
 static bool channel_open(struct dns_upstream *upstream, enum dns_upstream_kind kind)
 {
     char lookups[] = "b";
-    const uint32_t timeout_ms = upstream->worker->zone->config.recursor_timeout_ms;
+    char no_file[] = "/dev/null";
     struct ares_options options = {
-        .flags = channel_flags(kind),
-        .timeout = timeout_ms < INT_MAX ? (int)timeout_ms : INT_MAX,
+        .flags = kind == DNS_UPSTREAM_TCP ? ARES_FLAG_USEVC : 0,
+        .timeout = INT_MAX, /* upstream->deadline_ms ends an attempt. */
         .tries = 1,
         .ndots = 1,
         .lookups = lookups,
-        .ednspsz = CHANNEL_UDP_BYTES,
-        .sock_state_cb = upstream_on_socket,
-        .sock_state_cb_data = upstream,
+        .resolvconf_path = no_file,
     };
-    const int mask = ARES_OPT_FLAGS | ARES_OPT_TIMEOUTMS | ARES_OPT_TRIES | ARES_OPT_NDOTS |
-                     ARES_OPT_SERVERS | ARES_OPT_DOMAINS | ARES_OPT_LOOKUPS | ARES_OPT_SORTLIST |
-                     ARES_OPT_NOROTATE | ARES_OPT_EDNSPSZ | ARES_OPT_SOCK_STATE_CB;
-
+    /* Set every option that c-ares would otherwise take from the system's configuration. */
+    int mask = ARES_OPT_FLAGS | ARES_OPT_TIMEOUTMS | ARES_OPT_TRIES | ARES_OPT_NDOTS |
+               ARES_OPT_SERVERS | ARES_OPT_DOMAINS | ARES_OPT_LOOKUPS | ARES_OPT_SORTLIST |
+               ARES_OPT_NOROTATE | ARES_OPT_RESOLVCONF;
     const uint64_t idle_ms = upstream->worker->now_ms - upstream->asked_ms;
 
+#ifdef ARES_OPT_MAXTIMEOUTMS
+    options.maxtimeout = INT_MAX; /* Otherwise c-ares allows only 5 s for a TCP handshake. */
+    mask |= ARES_OPT_MAXTIMEOUTMS;
+#endif
     upstream->asked_ms = upstream->worker->now_ms;
-    if (upstream->kind == kind && upstream->timeout_ms == timeout_ms &&
-        idle_ms <= CHANNEL_IDLE_MS_MAX) {
+    if (upstream->kind == kind && idle_ms <= CHANNEL_IDLE_MS_MAX) {
         return true;
     }
-    dns_upstream_close(upstream);
+    channel_destroy(upstream);
     if (ares_init_options(&upstream->channel, &options, mask) != ARES_SUCCESS) {
         return false;
     }
     ares_set_socket_functions(upstream->channel, &socket_functions, upstream);
     upstream->kind = kind;
-    upstream->timeout_ms = timeout_ms;
     return true;
 }
 
-static bool channel_set_server(const struct dns_upstream *upstream,
-                               const struct dns_recursor *recursor)
+static bool channel_set_server(const struct dns_upstream *upstream)
 {
-    struct ares_addr_port_node node = {.family = recursor->address.ss_family};
+    struct ares_addr_port_node node = {.family = upstream->address.ss_family};
 
     if (node.family == AF_INET6) {
         struct sockaddr_in6 v6;
 
-        memcpy(&v6, &recursor->address, sizeof(v6));
+        memcpy(&v6, &upstream->address, sizeof(v6));
         memcpy(&node.addr.addr6, &v6.sin6_addr, sizeof(node.addr.addr6));
         node.udp_port = node.tcp_port = ntohs(v6.sin6_port);
     } else {
         struct sockaddr_in v4;
 
-        memcpy(&v4, &recursor->address, sizeof(v4));
+        memcpy(&v4, &upstream->address, sizeof(v4));
         node.addr.addr4 = v4.sin_addr;
         node.udp_port = node.tcp_port = ntohs(v4.sin_port);
     }
     return ares_set_servers_ports(upstream->channel, &node) == ARES_SUCCESS;
+}
+
+/* Closes the socket. The channel is kept if possible. */
+static void channel_cancel(struct dns_upstream *upstream)
+{
+    if (upstream->pending) {
+        ares_cancel(upstream->channel);
+    }
+    if (upstream->pending || upstream->fd >= 0) { /* c-ares ran out of memory. */
+        channel_destroy(upstream);
+    }
 }
 
 void dns_upstream_init(struct dns_upstream *upstream)
@@ -301,142 +261,198 @@ void dns_upstream_init(struct dns_upstream *upstream)
     *upstream = (struct dns_upstream){
         .source = {DNS_SOURCE_MAGIC, DNS_SOURCE_FORWARD, -1},
         .kind = DNS_UPSTREAM_KINDS,
-        .udp_fd = -1,
-        .watched_fd = -1,
+        .fd = -1,
     };
 }
 
 void dns_upstream_close(struct dns_upstream *upstream)
 {
     dns_upstream_stop(upstream);
-    if (upstream->kind != DNS_UPSTREAM_KINDS) {
-        ares_destroy(upstream->channel);
-        upstream->channel = NULL;
-        upstream->kind = DNS_UPSTREAM_KINDS;
-    }
+    channel_destroy(upstream);
 }
 
 /* --- attempts --- */
 
 void dns_upstream_stop(struct dns_upstream *upstream)
 {
-    if (upstream->state == DNS_UPSTREAM_WAITING) {
-        upstream->state = DNS_UPSTREAM_IDLE;
-        ares_cancel(upstream->channel); /* Closes the sockets. */
-    }
+    channel_cancel(upstream);
     upstream->state = DNS_UPSTREAM_IDLE;
+    free(upstream->body);
+    upstream->body = NULL;
     free(upstream->cut);
     upstream->cut = NULL;
 }
 
-/* An attempt whose socket nobody watches has failed. */
-static void upstream_check_watch(struct dns_upstream *upstream)
+/* Waits for the socket to become writable, or readable once the query is out. Returns false if
+ * c-ares has given up or epoll fails. */
+static bool upstream_watch(struct dns_upstream *upstream)
 {
-    if (upstream->unwatched && upstream->state == DNS_UPSTREAM_WAITING) {
-        upstream->state = DNS_UPSTREAM_FAILED;
-        ares_cancel(upstream->channel);
+    struct epoll_event event = {.events = upstream->written ? EPOLLIN : EPOLLOUT,
+                                .data.ptr = &upstream->source};
+    const uint32_t before = upstream->watched_events;
+
+    /* When it runs out of memory, c-ares 1.34 can close the socket without a callback. */
+    if (!upstream->pending || upstream->fd < 0) {
+        return false;
     }
+    upstream->watched_events = event.events;
+    return before == event.events ||
+           epoll_ctl(upstream->worker->epoll_fd, before == 0 ? EPOLL_CTL_ADD : EPOLL_CTL_MOD,
+                     upstream->fd, &event) == 0;
+}
+
+/* Starts to send the query on a new socket, with the full timeout. */
+static bool upstream_begin(struct dns_upstream *upstream, enum dns_upstream_kind kind)
+{
+    const struct dns_worker *worker = upstream->worker;
+    const uint32_t timeout_ms = worker->zone->config.recursor_timeout_ms;
+
+    if (!channel_open(upstream, kind) || !channel_set_server(upstream)) {
+        return false;
+    }
+    /* now_ms is rounded down, hence the extra millisecond. The wait must fit epoll's int. */
+    upstream->deadline_ms = worker->now_ms + (timeout_ms < INT_MAX ? timeout_ms + 1 : INT_MAX);
+    upstream->sent = 0;
+    upstream->written = false;
+    upstream->frame_bytes = 0;
+    upstream->pending = true;
+    ares_send(upstream->channel, placeholder, sizeof(placeholder), upstream_on_end, upstream);
+    return upstream_watch(upstream);
 }
 
 bool dns_upstream_ask(struct dns_worker *worker, struct dns_upstream *upstream,
                       enum dns_upstream_kind kind, const struct dns_recursor *recursor,
                       const uint8_t *question, size_t size)
 {
-    uint8_t message[DNS_UDP_QUERY_BYTES_MAX];
-
     assert(upstream->state == DNS_UPSTREAM_IDLE);
-    assert(size >= DNS_HEADER_BYTES && size <= sizeof(message));
+    assert(size >= DNS_HEADER_BYTES && size <= DNS_UDP_QUERY_BYTES_MAX);
     upstream->worker = worker;
+    upstream->address = recursor->address;
+    upstream->chase = kind == DNS_UPSTREAM_CHASE;
     upstream->question = question;
     upstream->question_size = size;
-    upstream->received = 0;
-    upstream->unwatched = false;
-    if (!channel_open(upstream, kind) || !channel_set_server(upstream, recursor) ||
-        getrandom(&upstream->id, sizeof(upstream->id), GRND_NONBLOCK) !=
-            (ssize_t)sizeof(upstream->id)) {
+    if (getrandom(&upstream->id, sizeof(upstream->id), GRND_NONBLOCK) !=
+            (ssize_t)sizeof(upstream->id) ||
+        !upstream_begin(upstream, kind)) {
+        dns_upstream_stop(upstream);
         return false;
     }
-    memcpy(message, question, size);
-    message[0] = (uint8_t)(upstream->id >> 8);
-    message[1] = (uint8_t)upstream->id;
     upstream->state = DNS_UPSTREAM_WAITING;
-    ares_send(upstream->channel, message, (int)size, upstream_on_end, upstream);
-    upstream_check_watch(upstream);
-    if (upstream->state != DNS_UPSTREAM_WAITING) {
-        upstream->state = DNS_UPSTREAM_IDLE;
-        return false;
-    }
     return true;
 }
 
-/* Keeps a cut answer for when TCP brings none. */
-static void upstream_keep_cut(struct dns_upstream *upstream)
+static enum dns_upstream_state upstream_state_after_error(void)
 {
-    free(upstream->cut);
-    upstream->cut = malloc(upstream->received);
-    upstream->cut_size = upstream->cut != NULL ? upstream->received : 0;
-    if (upstream->cut != NULL) {
-        memcpy(upstream->cut, upstream_message(upstream), upstream->cut_size);
-    }
+    return errno == EAGAIN || errno == EINTR ? DNS_UPSTREAM_WAITING : DNS_UPSTREAM_FAILED;
 }
 
-static void upstream_process(struct dns_upstream *upstream, ares_socket_t readable,
-                             ares_socket_t writable)
+/* Repeats the query over TCP. The truncated response is kept in case that fails. */
+static enum dns_upstream_state upstream_retry_over_tcp(struct dns_upstream *upstream)
 {
-    upstream->received = 0;
-    upstream->more = false;
-    ares_process_fd(upstream->channel, readable, writable);
-    upstream_check_watch(upstream);
-    if (upstream->state == DNS_UPSTREAM_WAITING && upstream->received > 0) {
-        if (upstream->kind == DNS_UPSTREAM_CHASE) {
-            upstream_keep_cut(upstream);
-            return;
-        }
-        /* We take what c-ares does not: its question ends before its class, as the client's. */
-        upstream->state = DNS_UPSTREAM_ANSWERED;
-        ares_cancel(upstream->channel);
+    upstream->cut = malloc(upstream->received);
+    if (upstream->cut == NULL) {
+        return DNS_UPSTREAM_ANSWERED;
     }
-    if (upstream->state == DNS_UPSTREAM_FAILED && upstream->cut != NULL) {
+    upstream->cut_size = upstream->received;
+    memcpy(upstream->cut, upstream_message(upstream), upstream->cut_size);
+    channel_cancel(upstream);
+    return upstream_begin(upstream, DNS_UPSTREAM_TCP) ? DNS_UPSTREAM_WAITING : DNS_UPSTREAM_FAILED;
+}
+
+/* Reads one datagram per call, so that a flood on this socket cannot starve the others. */
+static enum dns_upstream_state upstream_read_udp(struct dns_upstream *upstream)
+{
+    uint8_t *message = upstream_message(upstream);
+    const ssize_t rc = recv(upstream->fd, message, DNS_MESSAGE_BYTES_MAX, 0);
+
+    if (rc < 0) {
+        return upstream_state_after_error();
+    }
+    const enum match match = upstream_match(upstream, message, (size_t)rc);
+
+    if (match != MATCH_ANSWER) { /* A datagram that does not match may be forged: keep waiting. */
+        return match == MATCH_NOT ? DNS_UPSTREAM_WAITING : DNS_UPSTREAM_FAILED;
+    }
+    upstream->received = (size_t)rc;
+    if (upstream->chase && (message[2] & DNS_FLAG_TC >> 8) != 0) {
+        return upstream_retry_over_tcp(upstream);
+    }
+    return DNS_UPSTREAM_ANSWERED;
+}
+
+/* Reads the length prefix and then the message. The first message decides the attempt. */
+static enum dns_upstream_state upstream_read_tcp(struct dns_upstream *upstream)
+{
+    size_t size = 0;
+
+    for (;;) {
+        const size_t at = upstream->frame_bytes;
+        const bool in_body = at >= DNS_FRAME_BYTES;
+
+        if (in_body) {
+            size = (size_t)upstream->length[0] << 8 | upstream->length[1];
+            if (at == DNS_FRAME_BYTES + size) {
+                break;
+            }
+            if (upstream->body == NULL && (upstream->body = malloc(size)) == NULL) {
+                return DNS_UPSTREAM_FAILED;
+            }
+        }
+        uint8_t *to = in_body ? upstream->body + (at - DNS_FRAME_BYTES) : upstream->length + at;
+        const ssize_t rc = recv(upstream->fd, to, DNS_FRAME_BYTES + size - at, 0);
+
+        if (rc <= 0) {
+            return rc == 0 ? DNS_UPSTREAM_FAILED : upstream_state_after_error();
+        }
+        upstream->frame_bytes += (size_t)rc;
+    }
+    if (size < DNS_HEADER_BYTES || upstream_match(upstream, upstream->body, size) != MATCH_ANSWER) {
+        return DNS_UPSTREAM_FAILED;
+    }
+    memcpy(upstream_message(upstream), upstream->body, size);
+    upstream->received = size;
+    return DNS_UPSTREAM_ANSWERED;
+}
+
+/* Records the new state. A truncated response is better than none. */
+static enum dns_upstream_state upstream_set_state(struct dns_upstream *upstream,
+                                                  enum dns_upstream_state state)
+{
+    if (state == DNS_UPSTREAM_FAILED && upstream->cut != NULL) {
         upstream->received = upstream->cut_size;
         memcpy(upstream_message(upstream), upstream->cut, upstream->received);
-        upstream->state = DNS_UPSTREAM_ANSWERED;
+        state = DNS_UPSTREAM_ANSWERED;
     }
+    upstream->state = state;
+    return state;
 }
 
 enum dns_upstream_state dns_upstream_serve(struct dns_upstream *upstream)
 {
-    ares_socket_t sockets[SOCKETS_MAX];
+    enum dns_upstream_state state;
 
     assert(upstream->state == DNS_UPSTREAM_WAITING);
-    const int bits = ares_getsock(upstream->channel, sockets, SOCKETS_MAX);
-
-    /* Whether they are ready is left to the sockets themselves: they do not block. */
-    for (int i = 0; i < SOCKETS_MAX && upstream->state == DNS_UPSTREAM_WAITING; i++) {
-        if (ARES_GETSOCK_WRITABLE(bits, i)) {
-            upstream_process(upstream, ARES_SOCKET_BAD, sockets[i]);
-        } else if (ARES_GETSOCK_READABLE(bits, i)) {
-            upstream_process(upstream, sockets[i], ARES_SOCKET_BAD);
-            if (upstream->more && upstream->state == DNS_UPSTREAM_WAITING) {
-                upstream_process(upstream, sockets[i], ARES_SOCKET_BAD); /* behind the length */
-            }
-        }
+    /* The socket does not block, so it does not matter whether it is ready. */
+    if (!upstream->written) {
+        ares_process_fd(upstream->channel, ARES_SOCKET_BAD, upstream->fd);
+        state = upstream_watch(upstream) ? DNS_UPSTREAM_WAITING : DNS_UPSTREAM_FAILED;
+    } else if (upstream_is_tcp(upstream)) {
+        state = upstream_read_tcp(upstream);
+    } else {
+        state = upstream_read_udp(upstream);
     }
-    return upstream->state;
+    return upstream_set_state(upstream, state);
 }
 
 enum dns_upstream_state dns_upstream_expire(struct dns_upstream *upstream)
 {
     assert(upstream->state == DNS_UPSTREAM_WAITING);
-    upstream_process(upstream, ARES_SOCKET_BAD, ARES_SOCKET_BAD);
-    return upstream->state;
+    assert(upstream->deadline_ms <= upstream->worker->now_ms);
+    return upstream_set_state(upstream, DNS_UPSTREAM_FAILED);
 }
 
 uint64_t dns_upstream_deadline_ms(const struct dns_upstream *upstream)
 {
-    struct timeval left = {0};
-
     assert(upstream->state == DNS_UPSTREAM_WAITING);
-    (void)ares_timeout(upstream->channel, NULL, &left);
-    return upstream->worker->now_ms + (uint64_t)left.tv_sec * 1000 + (uint64_t)left.tv_usec / 1000 +
-           1; /* It is cut to whole milliseconds. */
+    return upstream->deadline_ms;
 }

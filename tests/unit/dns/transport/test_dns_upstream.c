@@ -10,6 +10,7 @@
 
 #include <stdatomic.h>
 #include <sys/resource.h>
+#include <time.h>
 
 #include "tests/unit/support/dns_recursors.h"
 
@@ -532,13 +533,105 @@ static void a_new_time_limit_holds_for_channels_used_again(void **state)
     expect(fd, SERVFAIL_ANSWER);
 }
 
+static uint64_t monotonic_ms(void)
+{
+    struct timespec now;
+
+    assert_int_equal(clock_gettime(CLOCK_MONOTONIC, &now), 0);
+    return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
+}
+
+/* Left alone, c-ares 1.34 waits 5 s at most, and 0.25 s after three fast responses. */
+static void the_timeout_is_neither_capped_nor_adapted(void **state)
+{
+    enum { TIMEOUT_MS = 5500 };
+    struct upstream_query query;
+
+    (void)state;
+    start_with(1, TIMEOUT_MS);
+    for (unsigned i = 0; i < 4; i++) {
+        ask_and_answer(WWW, WWW_ANSWER);
+    }
+    const uint64_t begin_ms = monotonic_ms();
+    const int fd = ask(WWW, 0);
+    struct pollfd client = {.fd = fd, .events = POLLIN};
+
+    upstream_receive(0, &query);
+    while (poll(&client, 1, 100) == 0) { /* Stray datagrams must not end the wait either. */
+        upstream_send(recursors[0], &query, query.bytes, query.size);
+        assert_true(monotonic_ms() - begin_ms < WAIT_MS);
+    }
+    expect(fd, SERVFAIL_ANSWER);
+    assert_true(monotonic_ms() - begin_ms >= TIMEOUT_MS);
+    assert_true(is_silent(recursors[0]));
+}
+
+/* Left alone, c-ares 1.34 caches records for their TTL and empty responses for an hour. */
+static void responses_are_not_cached(void **state)
+{
+    (void)state;
+    assert_int_equal(listen(listeners[0], 4), 0);
+    start_with(1, TIMEOUT_LONG_MS);
+    for (unsigned i = 0; i < 4; i++) {
+        const unsigned count = i % 2;
+        const struct slice records = count == 0 ? SLICE_EMPTY : a_record;
+        const char *expected = count == 0 ? "NOERROR rd ra" : WWW_ANSWER;
+        const int udp = ask(WWW, 0);
+
+        upstream_answer(0, 0, count, records);
+        expect(udp, expected);
+        const int tcp = ask_tcp(WWW);
+        const int upstream = upstream_accept(0);
+
+        upstream_answer_tcp(upstream, 0, count, records);
+        expect_tcp(tcp, expected);
+        (void)close(upstream);
+    }
+}
+
+/* c-ares 1.34 would reject the name, replace the cookie and encode the response differently. */
+static void messages_pass_over_tcp_unchanged_even_byte_by_byte(void **state)
+{
+    static const char framed[] = "\0\x43\0\7\1\0\0\1\0\0\0\0\0\1"
+                                 "\12My Printer\4_ipp\4_tcp\5local\0\0\x21\0\1"
+                                 "\0\0\x29\4\xd0\0\0\0\0\0\14\0\12\0\10"
+                                 "cookie!!";
+    const size_t size = sizeof(framed) - 1;
+    struct upstream_query query;
+    uint8_t out[sizeof(framed)];
+
+    (void)state;
+    assert_int_equal(listen(listeners[0], 4), 0);
+    start_with(1, TIMEOUT_LONG_MS);
+    const int fd = client_open(SOCK_STREAM);
+
+    assert_int_equal(send(fd, framed, size, 0), size);
+    const int upstream = upstream_accept(0);
+
+    upstream_receive_tcp(upstream, &query);
+    assert_int_equal(query.size, size - DNS_FRAME_BYTES);
+    assert_memory_equal(query.bytes + 2, framed + DNS_FRAME_BYTES + 2, query.size - 2);
+    memcpy(out, framed, DNS_FRAME_BYTES);
+    (void)upstream_compose(&query, 0, 0, SLICE_EMPTY, out + DNS_FRAME_BYTES);
+    for (size_t at = 0; at < size; at++) {
+        assert_true(at > 3 || is_silent(fd)); /* Lets the first bytes arrive separately. */
+        assert_int_equal(send(upstream, out + at, 1, 0), 1);
+    }
+    memcpy(out, framed, DNS_FRAME_BYTES + 2); /* The client gets its own id back. */
+    wait_readable(fd);
+    assert_int_equal(recv(fd, message, size, MSG_WAITALL), size);
+    assert_memory_equal(message, out, size);
+    (void)close(upstream);
+    (void)close(fd);
+}
+
 /* What resolver libraries look at. */
 static void the_environment_changes_nothing(void **state)
 {
     struct upstream_query query;
 
     (void)state;
-    assert_int_equal(setenv("RES_OPTIONS", "retry:9 retrans:1 rotate ndots:9", 1), 0);
+    assert_int_equal(setenv("RES_OPTIONS", "retry:9 retrans:1 rotate ndots:9 use-vc", 1), 0);
     assert_int_equal(setenv("LOCALDOMAIN", "example.net", 1), 0);
     start_with(2, TIMEOUT_SHORT_MS);
     const int fd = ask(WWW, 0);
@@ -617,7 +710,7 @@ static void want_of_memory_is_a_failure_for_now(void **state)
         dns_server_stop(server); /* so that the next one makes a channel, too */
         start_with(1, TIMEOUT_LONG_MS);
     }
-    assert_in_range(count, 5, 100);
+    assert_in_range(count, 5, 500); /* c-ares 1.34 makes about 170 allocations. */
     dns_server_stop(server);
     server = NULL;
     ares_library_cleanup();
@@ -641,6 +734,9 @@ int main(void)
         TEST(many_questions_of_all_kinds_are_answered),
         TEST(streams_are_no_datagrams_with_the_descriptor_of_one),
         TEST(a_new_time_limit_holds_for_channels_used_again),
+        TEST(the_timeout_is_neither_capped_nor_adapted),
+        TEST(responses_are_not_cached),
+        TEST(messages_pass_over_tcp_unchanged_even_byte_by_byte),
         TEST(the_environment_changes_nothing),
         TEST(want_of_descriptors_is_a_failure_for_now),
         TEST(want_of_memory_is_a_failure_for_now),

@@ -933,6 +933,25 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
     upstream_look(upstream, 0);
 }
 
+void upstream_reconnect(struct upstream *upstream)
+{
+    /* An overdue ping means that the connection lost data in the outage. TCP doubles its
+     * retransmission delay with each loss, so it would stay blocked for seconds. */
+    if (upstream->line != NULL &&
+        mux_conn_unanswered_ms(upstream->line->mux_conn) < UPSTREAM_RACE_MS) {
+        return;
+    }
+    while (!LIST_EMPTY(&upstream->lines)) {
+        line_end(upstream, LIST_FIRST(&upstream->lines));
+    }
+    for (size_t i = 0; i < upstream->server_count; i++) {
+        upstream->servers[i].retry_ms = 0;
+        upstream->servers[i].pause_ms = UPSTREAM_RETRY_MS_MIN;
+    }
+    upstream->dialled_ms = 0;
+    upstream_look(upstream, 0);
+}
+
 const char *upstream_server_name(const struct upstream *upstream)
 {
     return upstream->line == NULL ? NULL : upstream_name(upstream, &upstream->line->server);

@@ -56,6 +56,10 @@ void upstream_free(struct upstream *upstream);
  * that is not among them any more ends at once, and its requests move on. */
 void upstream_set_servers(struct upstream *upstream, const struct upstream_server *servers,
                           size_t count);
+/* Call this when the network is back after an outage. Unless the current connection is healthy,
+ * it closes all connections and dials again without delay. Repeatable requests move to the new
+ * connection; others that were already sent fail. */
+void upstream_reconnect(struct upstream *upstream);
 /* The name of the server that is connected and used; NULL: none. Valid until the next turn of the
  * loop. */
 const char *upstream_server_name(const struct upstream *upstream);

@@ -819,6 +819,11 @@ size_t mux_conn_channel_count(const struct mux_conn *conn)
     return conn->mux.channel_count;
 }
 
+uint64_t mux_conn_unanswered_ms(const struct mux_conn *conn)
+{
+    return conn->asked_ms == 0 ? 0 : duration_since_ms(conn->asked_ms, uv_now(conn->owner->loop));
+}
+
 /* Not inline: compilers warn of pointers to memory that they know to be shorter than its type. */
 void *mux_conn_channel_owner(size_t offset)
 {

@@ -83,6 +83,8 @@ struct mux_conn *mux_conn_take(struct mux_conns *conns, struct stream *from,
 void *mux_conn_context(const struct mux_conn *conn);
 /* How many channels are open. */
 size_t mux_conn_channel_count(const struct mux_conn *conn);
+/* Returns how many milliseconds ago the peer was pinged, if nothing has arrived since; else 0. */
+uint64_t mux_conn_unanswered_ms(const struct mux_conn *conn);
 
 /* Zeroed memory for an owner whose last member is a stream, at `offset`, that will always be a
  * channel: its end is left out (STREAM_CHANNEL_BYTES). NULL: no memory. */

@@ -46,15 +46,12 @@ static void client_on_member(void *context)
     upstream_set_servers(client->upstream, servers, count);
 }
 
-/* Servers that could not be reached are tried again at once. */
+/* The node stays critical until the agent has synced, which needs a working connection. */
 static void client_on_back(void *context)
 {
     struct client *client = context;
 
-    if (upstream_server_name(client->upstream) == NULL) {
-        upstream_set_servers(client->upstream, NULL, 0); /* With it go their pauses. */
-        client_on_member(client);
-    }
+    upstream_reconnect(client->upstream);
 }
 
 static const char *client_server_name(void *context)

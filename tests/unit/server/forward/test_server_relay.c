@@ -8,6 +8,8 @@
 
 #include <cmocka.h>
 
+#include <linux/filter.h>
+
 #include "server/forward/upstream.c" /* for its clock */
 #include "tests/unit/support/relay_fixture.h"
 
@@ -169,6 +171,50 @@ static void test_waiting_query_moves_on_when_its_server_dies(void **state)
     http_fixture_put(fixture, "a", "2", 1);
     client_expect(fixture, &client, "\"Value\":\"Mg==\"", 1);
     assert_int_equal(count_text(&client, "HTTP/1.1"), 1);
+    client_close(&client);
+}
+
+/* Makes the server's end of the agent's connection drop every packet, as an outage does. */
+static void drop_packets(const struct relay_server *server)
+{
+    struct sock_filter drop = BPF_STMT(BPF_RET | BPF_K, 0);
+    const struct sock_fprog program = {.len = 1, .filter = &drop};
+    unsigned count = 0;
+
+    for (int fd = 0; fd < FD_SETSIZE; fd++) {
+        struct sockaddr_in own = {0}, peer;
+        socklen_t own_size = sizeof(own), peer_size = sizeof(peer);
+
+        if (getsockname(fd, (struct sockaddr *)&own, &own_size) == 0 && own.sin_family == AF_INET &&
+            ntohs(own.sin_port) == port_number(server->port) &&
+            getpeername(fd, (struct sockaddr *)&peer, &peer_size) == 0) {
+            assert_int_equal(
+                setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, &program, sizeof(program)), 0);
+            count++;
+        }
+    }
+    assert_true(count > 0);
+}
+
+static void test_only_a_stalled_connection_is_replaced_after_an_outage(void **state)
+{
+    struct relay *relay = *state;
+    struct http_fixture *fixture = &relay->fixture;
+    struct upstream *upstream = relay->upstream;
+    struct client client;
+
+    client_open(fixture, &client);
+    client_send(fixture, &client, PUT("/v1/kv/a", "1", "1"));
+    client_expect(fixture, &client, "\r\n\r\ntrue", 1);
+    upstream_reconnect(upstream);
+    assert_non_null(upstream->line);
+
+    drop_packets(relay_used(relay));
+    client_send(fixture, &client, GET("/v1/kv/a"));
+    turn_until(fixture, mux_conn_unanswered_ms(upstream->line->mux_conn) >= UPSTREAM_RACE_MS);
+    upstream_reconnect(upstream);
+    assert_null(upstream->line);
+    client_expect(fixture, &client, "\"Value\":\"MQ==\"", 1);
     client_close(&client);
 }
 
@@ -483,6 +529,7 @@ int main(void)
         RELAY_TEST(test_stopping_agent_answers_waiting_queries),
         RELAY_TEST(test_server_without_a_leader_is_left),
         RELAY_TEST(test_agents_spread_anew_now_and_then),
+        RELAY_TEST(test_only_a_stalled_connection_is_replaced_after_an_outage),
         RELAY_TEST(test_a_body_is_told_to_come_by_the_server),
         RELAY_TEST(test_a_response_before_an_expected_body_closes_the_connection),
         RELAY_TEST(test_sessions_are_of_the_agents_node),

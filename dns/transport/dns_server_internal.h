@@ -271,7 +271,7 @@ void dns_tcp_close_all(struct dns_worker *worker);
 void dns_tcp_deliver(struct dns_worker *worker, struct dns_conn *conn, const uint8_t *framed,
                      size_t size);
 
-/* dns_upstream.c: one question to one recursor at a time, through c-ares. */
+/* dns_upstream.c: one query to one recursor at a time, on a socket that c-ares manages. */
 enum dns_upstream_kind {
     DNS_UPSTREAM_UDP, /* what is truncated is passed on */
     DNS_UPSTREAM_TCP,

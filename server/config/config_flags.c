@@ -35,7 +35,7 @@ const struct config_flag config_flag_table[] = {
     FLAG("datacenter", "datacenter", "Name of the datacenter."),
     FLAG("default-query-time", "default_query_time", "No effect."),
     FLAG("dev", NULL, "Run a single in-memory server on the loopback address."),
-    FLAG("disable-host-node-id", "disable_host_node_id", "No effect; node IDs are always random."),
+    FLAG("disable-host-node-id", "disable_host_node_id", "Always on: node IDs are random."),
     FLAG("disable-keyring-file", "disable_keyring_file",
          "Do not save gossip keys; use only the configured key."),
     FLAG("dns-port", "ports.dns", "Port for DNS."),

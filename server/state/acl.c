@@ -1,5 +1,7 @@
-/* STORE_ACL has three sorts of entries: the kind's letter and an id -> the record; that letter as a
- * capital and a name -> the id; and "bootstrap" -> the index of the last one. */
+/* Storage and resolution of ACL tokens, policies and roles. STORE_ACL has three kinds of entries:
+ * - the kind's letter and an ID -> the record;
+ * - that letter in upper case and a name (for a token, the hash of its secret) -> the ID;
+ * - "bootstrap" -> the index of the last bootstrap. */
 
 #include "server/state/acl.h"
 
@@ -72,7 +74,8 @@ struct acl_key {
     char bytes[1 + ACL_NAME_BYTES_MAX + 1];
 };
 
-/* A text that is too long is cut to a key that is still too long for any record. */
+/* Builds a key from a letter and `text` in lower case. An overlong text is truncated, but the key
+ * is still too long to match any record. */
 static struct slice key_of(struct acl_key *key, unsigned letter, struct slice text)
 {
     size_t size = 1;
@@ -94,7 +97,7 @@ static struct slice key_of_name(struct acl_key *key, enum acl_kind kind, struct 
     const bool hashed = SHA256((const unsigned char *)name.data, name.size,
                                (unsigned char *)key->bytes + 1) != NULL;
 
-    assert(hashed); /* With another key this server's state would differ from the others'. */
+    assert(hashed); /* A different key would make this server's state diverge. */
     return slice_from(key->bytes, 1 + SHA256_DIGEST_LENGTH);
 }
 
@@ -170,7 +173,7 @@ int acl_index(struct store_txn *txn, uint64_t *index)
     return store_index_get(txn, ACL_INDEX_NAME, index);
 }
 
-/* --- from a secret to rights --- */
+/* --- resolving a secret to permissions --- */
 
 static bool counts_in(struct slice packed_datacenters, const char *datacenter)
 {
@@ -211,7 +214,8 @@ static void resolve_identities(const struct acl_record *holder, const char *data
     }
 }
 
-/* Appends the rules of a token or a role. A policy that cannot be read fails it: it may deny. */
+/* Appends the rules of a token or role to `out`. Fails if a linked policy cannot be read, because
+ * that policy might contain deny rules. */
 static int resolve_holder(struct store_txn *txn, const struct acl_record *holder,
                           const char *datacenter, struct buffer *out)
 {
@@ -251,7 +255,8 @@ int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacent
     struct slice id, name;
     int rc = acl_find(txn, ACL_TOKEN, secret, &token);
 
-    /* The default policy counts already while the leader has yet to create the anonymous token. */
+    /* The anonymous token resolves even before the leader has created it, so that the default
+     * policy applies. */
     if (rc != STORE_OK && (rc != STORE_ENOTFOUND || !slice_equal(secret, token.name))) {
         return rc;
     }
@@ -278,8 +283,8 @@ int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacent
 
 /* --- writing --- */
 
-/* Turns links by name into links by id, each once. `*links` borrows from `out` afterwards. Without
- * `err` a link to nothing is left out. */
+/* Resolves links by name to links by ID, and removes duplicates. Afterwards `*links` borrows from
+ * `out`. A dangling link is an error, unless `err` is NULL, in which case it is dropped. */
 static int links_settle(struct store_txn *txn, enum acl_kind kind, struct strings *links,
                         struct buffer *out, struct errmsg *err)
 {
@@ -315,7 +320,7 @@ static int links_settle(struct store_txn *txn, enum acl_kind kind, struct string
     return STORE_OK;
 }
 
-/* Puts a record in the place of `before`, which may be NULL. */
+/* Stores a record, replacing `before` unless that is NULL. */
 static int record_put(struct store_txn *txn, uint64_t index, struct acl_record record,
                       const struct acl_record *before, struct errmsg *err)
 {
@@ -327,7 +332,8 @@ static int record_put(struct store_txn *txn, uint64_t index, struct acl_record r
     if (rc == STORE_OK) {
         rc = links_settle(txn, ACL_ROLE, &record.roles, &roles, err);
     }
-    if (rc == STORE_OK) { /* Before the first write, which ends what is borrowed from the store. */
+    /* Encode now, because the first write invalidates slices read from the store. */
+    if (rc == STORE_OK) {
         record.create_index = before == NULL ? index : before->create_index;
         record.modify_index = index;
         acl_encode(&bytes, &record);
@@ -363,7 +369,8 @@ static int check_name_is_free(struct store_txn *txn, const struct acl_record *re
                       TEXT(record->name));
 }
 
-/* An accessor is no secret, so no text may be both. */
+/* Returns true if `id` is in use as an accessor ID or as a secret. Accessor IDs are public, so the
+ * same text must never be both. */
 static bool token_id_is_taken(struct store_txn *txn, struct slice id)
 {
     struct acl_record other;
@@ -389,7 +396,8 @@ static int apply_create(struct store_txn *txn, uint64_t index, const struct acl_
     return record_put(txn, index, *record, NULL, err);
 }
 
-/* A token keeps its secret, its locality and its times. */
+/* Rejects an update that changes a token's secret, local flag or expiry time, and carries over the
+ * secret and the timestamps. */
 static int update_token(struct acl_record *token, const struct acl_record *before,
                         struct errmsg *err)
 {
@@ -506,7 +514,7 @@ static int apply_initialize(struct store_txn *txn, uint64_t index, struct acl_re
     rc = bytes.failed ? STORE_ENOMEM : record_put(txn, index, token, NULL, err);
     if (rc == STORE_OK) {
         buffer_clear(&bytes);
-        buffer_put_u64(&bytes, index); /* It fits where the link was. */
+        buffer_put_u64(&bytes, index); /* Cannot fail, as the buffer held the larger link. */
         rc = store_put(txn, STORE_ACL, ACL_BOOTSTRAP_KEY, buffer_slice(&bytes));
     }
     buffer_deinit(&bytes);
@@ -547,7 +555,7 @@ int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
     case ACL_CREATE:
         rc = apply_create(txn, index, record, err);
         break;
-    case ACL_CLONE: /* Its id and its secret were drawn. */
+    case ACL_CLONE: /* The ID and secret are random, so they need no uniqueness check. */
         rc = record_put(txn, index, *record, NULL, NULL);
         break;
     case ACL_UPDATE:

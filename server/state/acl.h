@@ -1,72 +1,87 @@
 #ifndef SERVER_STATE_ACL_H
 #define SERVER_STATE_ACL_H
 
-/* Tokens, policies and roles in the store, and the way from a token's secret to its rights
- * (caller.h). Pure. Source of all rules and texts: Consul 1.8, tests/conformance/http-acl. */
+/* Storage of ACL tokens, policies and roles, and resolution of a token's secret to its permissions
+ * (caller.h). The functions are deterministic. All rules and error messages are those of Consul 1.8
+ * (tests/conformance/http-acl). */
 
 #include "kv/acl/caller.h"
 #include "kv/store.h"
 
-#define ACL_MANAGEMENT_ID "00000000-0000-0000-0000-000000000001" /* the policy for everything */
+/* The built-in global-management policy, which allows everything. */
+#define ACL_MANAGEMENT_ID "00000000-0000-0000-0000-000000000001"
 #define ACL_ANONYMOUS_ID "00000000-0000-0000-0000-000000000002"
 #define ACL_ANONYMOUS_SECRET "anonymous"
 
 enum {
-    ACL_NAME_BYTES_MAX = 128,               /* of a policy or a role */
-    ACL_SECRET_BYTES_MAX = 255,             /* of a token; a longer one is unknown */
-    ACL_LINKS_MAX = 256,                    /* policies, and roles, of one token or role */
-    ACL_RIGHTS_BYTES_MAX = 8 * 1024 * 1024, /* all rules of one token; with more it is refused */
+    ACL_NAME_BYTES_MAX = 128, /* Maximum length of a policy or role name. */
+    /* Maximum length of a token's secret. A longer secret is treated as unknown. */
+    ACL_SECRET_BYTES_MAX = 255,
+    /* Maximum number of policies, and of roles, linked to one token or role. */
+    ACL_LINKS_MAX = 256,
+    /* Maximum total size of one token's encoded rules. A token with more is rejected. */
+    ACL_RIGHTS_BYTES_MAX = 8 * 1024 * 1024,
 };
 
-/* The letter with which the keys of such records begin. */
+/* The kinds of ACL record. Each value is also the first byte of the record's key. */
 enum acl_kind { ACL_POLICY = 'p', ACL_ROLE = 'r', ACL_TOKEN = 't' };
 
-/* All slices are borrowed; what a kind does not have is empty. */
+/* A token, policy or role. All slices are borrowed. Fields that do not apply to the kind are
+ * empty. */
 struct acl_record {
     enum acl_kind kind;
-    struct slice id;   /* a UUID as text: a token's accessor */
-    struct slice name; /* a token's secret */
+    struct slice id;   /* A UUID as text; for a token, the accessor ID. */
+    struct slice name; /* The name; for a token, the secret. */
     struct slice description;
-    struct slice rules;         /* of a policy, as they were written, */
-    struct slice compiled;      /* and as rights_put_rule writes them */
-    struct strings datacenters; /* in which a policy counts; none: in all */
-    /* Pairs of id and name. The name counts only in a command, where the id is empty. */
+    struct slice rules;         /* A policy's rules as the user wrote them. */
+    struct slice compiled;      /* The same rules, encoded by rights_put_rule. */
+    struct strings datacenters; /* The datacenters in which a policy applies; empty means all. */
+    /* Links, as pairs of ID and name. The name is used only in a command, and only if the ID is
+     * empty. */
     struct strings policies;
     struct strings roles;
-    struct strings services; /* identities: pairs of name and datacenters, packed as strings are */
-    struct strings nodes;    /* identities: pairs of name and datacenter */
+    /* Service identities, as pairs of a name and a packed list of datacenters. */
+    struct strings services;
+    struct strings nodes; /* Node identities, as pairs of name and datacenter. */
     bool local;
-    uint64_t created_ms; /* since 1970 */
-    uint64_t expires_ms; /* 0: never */
+    uint64_t created_ms; /* Unix time. */
+    uint64_t expires_ms; /* Unix time; 0 means never. */
     uint64_t create_index;
     uint64_t modify_index;
 };
 
+/* Appends the encoded record to `out`. Sets out->failed if memory runs out. */
 void acl_encode(struct buffer *out, const struct acl_record *record);
-/* False: the bytes are no record. `out` borrows from them. */
+/* Decodes a record. `out` borrows from `bytes`. Returns false if they are malformed. */
 bool acl_decode(struct slice bytes, struct acl_record *out);
-/* "policy", "role" or "token". */
+/* Returns the static string "policy", "role" or "token". */
 const char *acl_kind_name(enum acl_kind kind);
 
-/* --- reading. Records are borrowed from `txn`; STORE_ENOTFOUND when missing --- */
+/* --- reading --- */
 
+/* Looks up a record by ID. `out` borrows from `txn`. Returns STORE_ENOTFOUND if there is none. */
 int acl_get(struct store_txn *txn, enum acl_kind kind, struct slice id, struct acl_record *out);
-/* By name, without case. A token by its secret: the store is searched for the secret's SHA-256, so
- * the time that this takes tells nothing of any other secret. */
+/* Like acl_get, but looks up a policy or role by name, ignoring case, or a token by its secret.
+ * Tokens are indexed by the SHA-256 of the secret, so the lookup time reveals nothing about other
+ * secrets. */
 int acl_find(struct store_txn *txn, enum acl_kind kind, struct slice name, struct acl_record *out);
-/* Calls `visit` with all records of a kind, in order of their ids. Returns 0 or a store error. */
+/* Calls `visit` for each record of a kind, in ID order. The record is borrowed for the call.
+ * Returns 0 or a store error. */
 int acl_visit(struct store_txn *txn, enum acl_kind kind,
               void (*visit)(void *context, const struct acl_record *record), void *context);
-/* The index of the last change of any of them. */
+/* Gets the Raft index of the last change to any ACL record. Returns 0 or a store error. */
 int acl_index(struct store_txn *txn, uint64_t *index);
 
+/* Returns true if a token has expired. Both times are Unix times, and an `expires_ms` of 0 means
+ * never. */
 static inline bool acl_is_expired(uint64_t expires_ms, uint64_t now_ms)
 {
     return expires_ms != 0 && now_ms >= expires_ms;
 }
 
-/* The rights of a token in this datacenter; `allow`: the default policy; `now_ms`: since 1970.
- * `*out` is owned, as of rights_new. STORE_ENOTFOUND: there is no such token, or it has expired. */
+/* Computes the permissions that a token has in `datacenter`. `allow` is the default policy, and
+ * `now_ms` is Unix time. The caller frees `*out` with free(). Returns STORE_ENOTFOUND if the token
+ * does not exist or has expired, and STORE_ENOMEM if its rules exceed ACL_RIGHTS_BYTES_MAX. */
 int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacenter, bool allow,
                 uint64_t now_ms, struct rights **out);
 
@@ -74,67 +89,75 @@ int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacent
 
 enum acl_verb {
     ACL_CREATE = 1,
-    ACL_CLONE, /* as ACL_CREATE, but links to what has been deleted are left out */
+    ACL_CLONE, /* Like ACL_CREATE, but drops links to deleted policies and roles. */
     ACL_UPDATE,
     ACL_DELETE,
-    /* The first management token. After the first time record->modify_index must be the index of
-     * the last bootstrap: the operator's proof of access to a server's disk. */
+    /* Creates the first management token. To bootstrap again, record->modify_index must be the
+     * index of the previous bootstrap. The operator supplies that index in a file, which proves
+     * access to a server's disk. */
     ACL_BOOTSTRAP,
-    /* Creates what is built in, and the management token of the configuration, where they are
-     * missing. A record without secret: there is no such token. */
+    /* Creates the built-in policy, the anonymous token and the configured management token if they
+     * do not exist. A record without a secret means that no management token is configured. */
     ACL_INITIALIZE,
 };
 
 enum { ACL_EINVAL = -711, ACL_EBOOTSTRAPPED = -712 };
 
-/* Whether ACL_BOOTSTRAP would succeed with this index. Returns what acl_apply would. */
+/* Checks whether ACL_BOOTSTRAP would succeed with this reset index, without changing anything.
+ * Returns the same codes as acl_apply. */
 int acl_check_bootstrap(struct store_txn *txn, uint64_t reset_index, struct errmsg *err);
-/* Applies a command. Returns 0; one of the two above, with Consul's text in `err` and nothing
- * changed; or a store error. */
+/* Applies an ACL command at Raft index `index`. Returns 0 or a store error. If the command is
+ * rejected, nothing changes and the result is ACL_EINVAL or ACL_EBOOTSTRAPPED, with Consul's
+ * message in `err`. */
 int acl_apply(struct store_txn *txn, uint64_t index, enum acl_verb verb,
               const struct acl_record *record, struct errmsg *err);
-/* Whether a backup may bring this entry of STORE_ACL. */
+/* Returns true if a STORE_ACL entry from a backup is well-formed. */
 bool acl_entry_valid(struct slice key, struct slice value);
-/* Appends the entries that a record has, as restore_record_put does. */
+/* Appends the record's two STORE_ACL entries, by ID and by name, to a restore chunk (see
+ * restore_record_put). Sets piece->failed if memory runs out. */
 void acl_put_entries(struct buffer *piece, const struct acl_record *record);
-/* The entry with the index (u64) of the last bootstrap. */
+/* Key of the entry that holds the index (u64) of the last bootstrap. */
 #define ACL_BOOTSTRAP_KEY SLICE_LITERAL("bootstrap")
 
-/* --- what an agent is told of all this --- */
+/* --- an agent's ACL configuration --- */
 
-/* The tokens that an agent uses by itself: acl.tokens.*. */
+/* The tokens that an agent itself uses, configured under acl.tokens. */
 enum acl_use {
-    ACL_USE_DEFAULT,  /* for requests that bring none */
-    ACL_USE_AGENT,    /* for its node in the catalog */
-    ACL_USE_RECOVERY, /* opens this agent's own endpoints, without any server */
+    ACL_USE_DEFAULT,  /* For requests that have no token. */
+    ACL_USE_AGENT,    /* For the agent's own node in the catalog. */
+    ACL_USE_RECOVERY, /* Grants access to this agent's endpoints without contacting a server. */
     ACL_USE_DNS,
-    ACL_USE_FILES,       /* for services and checks that name none */
-    ACL_USE_REPLICATION, /* between datacenters: kept, and never used */
-    ACL_USE_MANAGEMENT,  /* which the leader creates */
+    ACL_USE_FILES,       /* For services and checks that specify no token. */
+    ACL_USE_REPLICATION, /* For replication between datacenters; stored but never used. */
+    ACL_USE_MANAGEMENT,  /* The initial management token, which the leader creates. */
     ACL_USES
 };
 
-/* What a client agent does with a token when it reaches no server. */
+/* How a client agent treats a token when it cannot reach any server. */
 enum acl_down_policy { ACL_DOWN_EXTEND_CACHE, ACL_DOWN_DENY, ACL_DOWN_ALLOW };
 
 struct acl_settings {
     bool enabled;
-    bool allow;    /* default_policy */
-    bool key_list; /* listings of keys need ACCESS_LIST */
-    bool persist;  /* tokens that are set through the API outlive the process */
+    bool allow;    /* True if default_policy is "allow". */
+    bool key_list; /* Listing keys requires ACCESS_LIST. */
+    bool persist;  /* Tokens set through the API are saved to disk. */
     enum acl_down_policy down_policy;
-    uint32_t ttl_ms; /* for which a client agent believes what a server said of a token */
+    uint32_t ttl_ms; /* How long a client agent caches a token's permissions. */
     char tokens[ACL_USES][ACL_SECRET_BYTES_MAX + 1];
 };
 
-/* The secret for this use, else the default one, else the anonymous one. Borrowed. */
+/* Returns the secret configured for `use`, falling back to the default token and then to the
+ * anonymous token. The result is valid as long as `settings`. */
 struct slice acl_secret_for(const struct acl_settings *settings, enum acl_use use);
-/* Whether a text can be a secret: short enough, and fit for a header. */
+/* Returns true if `secret` is short enough and has no control characters, so that it can be sent in
+ * an HTTP header. */
 bool acl_secret_valid(struct slice secret);
 
-/* What /v1/agent/token/ and acl-tokens.json call a use; NULL: it cannot be set there. */
+/* Returns the static name of `use` in /v1/agent/token/ and acl-tokens.json, or NULL if that token
+ * cannot be set there. */
 const char *acl_use_name(enum acl_use use);
-/* Of that name, or of the one before Consul 1.4. ACL_USES: there is none. */
+/* Returns the use with the given name, also accepting the names from before Consul 1.4. Returns
+ * ACL_USES for an unknown name. */
 enum acl_use acl_use_from(struct slice name);
 
 #endif

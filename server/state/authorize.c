@@ -21,7 +21,8 @@ static bool may_write_node(const struct caller *caller, struct store_txn *txn, s
             caller_may(caller, RESOURCE_NODE, stored.name, ACCESS_WRITE));
 }
 
-/* A node that brings another node's id takes that one's place. */
+/* Registering a node with another node's ID replaces that node, so the caller needs write access to
+ * both. */
 static bool may_set_node(const struct caller *caller, struct store_txn *txn,
                          const struct catalog_node *node)
 {
@@ -45,7 +46,8 @@ static bool may_set_service(const struct caller *caller, struct store_txn *txn, 
            (service->name.size == 0 || may_write_service(caller, service->name));
 }
 
-/* `along`: the service that is registered with the check, or NULL. */
+/* Authorizes writing a check. `along` is the service that is registered together with it, or
+ * NULL. */
 static int authorize_check(const struct caller *caller, struct store_txn *txn, struct slice node,
                            const struct catalog_check *check, const struct catalog_service *along,
                            struct errmsg *err)
@@ -54,7 +56,8 @@ static int authorize_check(const struct caller *caller, struct store_txn *txn, s
     struct catalog_service service;
     struct catalog_check stored;
 
-    /* Consul 1.8 does not ask whose check is replaced. Sessions may depend on it. */
+    /* Unlike Consul 1.8, also require write access to the check that is being replaced, because
+     * sessions may depend on it. */
     if (catalog_check_get(txn, node, id, &stored) == STORE_OK &&
         !may_write_node(caller, txn, node) &&
         (stored.service_id.size == 0 || !may_write_service(caller, stored.service_name))) {
@@ -163,7 +166,8 @@ static bool may_run_op(const struct caller *caller, struct store_txn *txn, const
         return may_set_service(caller, txn, op->service.node, &op->service);
     case TXN_CHECK:
         rc = authorize_check(caller, txn, op->check.node, &op->check, NULL, &ignored);
-        /* An earlier operation may bring the service; that one is judged for itself. */
+        /* An earlier operation may create the missing service. That operation is authorized
+         * separately. */
         return rc == 0 ||
                (rc == CALLER_EMISSING && may_write_service(caller, op->check.service_name));
     }

@@ -10,20 +10,25 @@
 #include "server/state/txn.h"
 
 enum caller_error {
-    CALLER_EDENIED = -701,  /* Consul's 403 */
-    CALLER_EMISSING = -702, /* the record that would say which right is needed does not exist */
+    CALLER_EDENIED = -701,  /* Permission denied (HTTP 403). */
+    CALLER_EMISSING = -702, /* The record that determines the required permission does not exist. */
 };
-/* Writes to the catalog need a right for what they bring, and for what they replace, which is read
- * from `txn`. Each returns 0, CALLER_EDENIED, or CALLER_EMISSING with Consul's text in `err`. */
+/* Checks that the caller may write the records in a registration, and also the records in `txn`
+ * that they would replace. Returns 0, CALLER_EDENIED, or CALLER_EMISSING with Consul's message in
+ * `err`. */
 int caller_authorize_register(const struct caller *caller, struct store_txn *txn,
                               const struct catalog_registration *registration, struct errmsg *err);
+/* Checks that the caller may remove the service, check or node; the arguments are those of
+ * catalog_deregister. Returns the same codes as caller_authorize_register. */
 int caller_authorize_deregister(const struct caller *caller, struct store_txn *txn,
                                 struct slice node, struct slice service_id, struct slice check_id,
                                 struct errmsg *err);
-/* Whether all operations of a transaction may run. If not, appends what txn_run would: an error for
- * each that may not. Everybody may get: caller_sees_result filters what comes. */
+/* Returns true if the caller may run all operations of a transaction. Otherwise it appends a
+ * response in txn_run's format to `answer`, with one error per denied operation. Get operations are
+ * always allowed, because caller_sees_result filters their results. */
 bool caller_authorize_txn(const struct caller *caller, struct store_txn *txn, struct slice ops,
                           struct buffer *answer);
+/* Returns true if the caller may read one result of a transaction. */
 bool caller_sees_result(const struct caller *caller, const struct txn_result *result);
 
 #endif

@@ -1,3 +1,5 @@
+/* Encoding and storage of the autopilot configuration. */
+
 #include "server/state/autopilot.h"
 
 #include <assert.h>
@@ -46,7 +48,7 @@ bool autopilot_config_read(struct reader *reader, struct autopilot_config *out)
            slice_copy_text(version_tag, out->upgrade_version_tag, sizeof(out->upgrade_version_tag));
 }
 
-/* The record: create index, modify index, then the configuration. */
+/* The stored record consists of the create index, the modify index and the configuration. */
 int autopilot_get(struct store_txn *txn, struct autopilot_config *out)
 {
     struct slice value;

@@ -1,9 +1,10 @@
 #ifndef SERVER_STATE_AUTOPILOT_H
 #define SERVER_STATE_AUTOPILOT_H
 
-/* Autopilot's configuration as part of the replicated state: when a server that joined gets its
- * vote, and when a dead one is taken out. One record, set by the first leader from its own
- * configuration, and by operators from then on. The deciding is server/replica's. */
+/* The autopilot configuration, stored in the replicated state. It controls when a new server
+ * becomes a voter and when a dead one is removed. The first leader initializes it from its own
+ * configuration, and operators can change it afterwards. The code that acts on it is in
+ * server/replica. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -12,9 +13,11 @@
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 
+/* Maximum length of the redundancy zone tag and of the upgrade version tag. */
 enum { AUTOPILOT_TAG_BYTES_MAX = 128 };
 
-/* Consul's fields. The last three are kept and shown; only Consul Enterprise has a use for them. */
+/* The fields are those of Consul. The two tags and disable_upgrade_migration are stored and shown,
+ * but only Consul Enterprise uses them. */
 struct autopilot_config {
     bool cleanup_dead_servers;
     int64_t last_contact_threshold_ns;
@@ -24,27 +27,30 @@ struct autopilot_config {
     char redundancy_zone_tag[AUTOPILOT_TAG_BYTES_MAX + 1];
     bool disable_upgrade_migration;
     char upgrade_version_tag[AUTOPILOT_TAG_BYTES_MAX + 1];
-    uint64_t create_index; /* the record's; not encoded in commands */
+    uint64_t create_index; /* The two indexes are not encoded in commands. */
     uint64_t modify_index;
 };
 
-/* Consul's defaults; indexes 0. */
+/* Initializes `config` with Consul's defaults and zero indexes. */
 void autopilot_config_init(struct autopilot_config *config);
 
-/* The configuration without its indexes. */
+/* Appends the configuration, without its indexes, to `out`. Sets out->failed if memory runs out. */
 void autopilot_config_encode(struct buffer *out, const struct autopilot_config *config);
-/* Untrusted. False when malformed. */
+/* Reads the output of autopilot_config_encode from untrusted input. Returns false if it is
+ * malformed. */
 bool autopilot_config_read(struct reader *reader, struct autopilot_config *out);
 
-/* STORE_ENOTFOUND: no leader has set one yet. */
+/* Copies the stored configuration to `out`. Returns STORE_ENOTFOUND if no leader has set one
+ * yet. */
 int autopilot_get(struct store_txn *txn, struct autopilot_config *out);
 
 enum autopilot_set_mode {
     AUTOPILOT_SET = 1,
-    AUTOPILOT_SET_CAS,     /* if it is there, and its modify index is `cas` */
-    AUTOPILOT_SET_INITIAL, /* if it is not there */
+    AUTOPILOT_SET_CAS,     /* Only if a configuration exists and its modify index equals `cas`. */
+    AUTOPILOT_SET_INITIAL, /* Only if no configuration exists yet. */
 };
-/* `*done` tells whether the condition held. Store errors pass through. */
+/* Stores the configuration at Raft index `index` if the condition of `mode` holds, and reports in
+ * `*done` whether it did. Returns 0 or a store error. */
 int autopilot_set(struct store_txn *txn, uint64_t index, enum autopilot_set_mode mode, uint64_t cas,
                   const struct autopilot_config *config, bool *done);
 

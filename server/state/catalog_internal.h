@@ -9,60 +9,68 @@
 #include "kv/catalog/catalog_key.h"
 #include "server/state/catalog_write.h"
 
-/* One catalog write. The tables' indexes and the node's services are settled once, at its end. */
+/* The state of one catalog write. catalog_change_finish updates the indexes of the tables and of
+ * the node's services once, at the end. */
 struct catalog_change {
     struct store_txn *txn;
     uint64_t index;
     struct session_stamp stamp;
-    struct buffer *ended; /* borrowed */
-    struct buffer lost;   /* ids of checks that turned critical or went, each with the reason */
+    struct buffer *ended; /* Borrowed; receives the invalidated sessions. */
+    /* IDs of checks that became critical or were removed, each with a reason. */
+    struct buffer lost;
     size_t lost_count;
-    struct buffer record; /* a record being encoded */
+    struct buffer record; /* Scratch space for encoding a record. */
     bool nodes;
     bool services;
     bool checks;
-    bool node_wide;      /* what changed concerns all services of the node */
-    bool spare_sessions; /* checks that turn critical end none */
+    bool node_wide;      /* The change affects all services of the node. */
+    bool spare_sessions; /* Checks that become critical do not invalidate sessions. */
 };
 
 void catalog_change_init(struct catalog_change *change, struct store_txn *txn, uint64_t index,
                          struct session_stamp stamp, struct buffer *ended);
-/* Ends the sessions that depend on what was lost, sets the indexes and notes the waiters; `node` is
- * where all that has changed. */
+/* Completes a write that changed records of `node`. Invalidates the sessions that depend on lost
+ * checks, updates the indexes and records the changes for blocking queries. */
 int catalog_change_finish(struct catalog_change *change, struct slice node);
-/* Notes the waiters of another node that the same change concerns. */
+/* Records a change for the blocking queries on a second node that this write affects. */
 void catalog_change_note_node(struct catalog_change *change, struct slice node);
 void catalog_change_deinit(struct catalog_change *change);
 
-/* An instance came, changed or went: moves the index of the service's name, or, without instances,
- * forgets it as disappeared. */
+/* Handles an instance that was added, changed or removed. Advances the index of the service name
+ * or, if no instance is left, records that the name has disappeared. */
 int catalog_change_touch_service(struct catalog_change *change, struct slice service);
-/* Moves the indexes that a check's coming, change or going concerns. The check may be borrowed from
- * the store: it is not looked at after the first write. */
+/* Advances the indexes affected by adding, changing or removing a check. `check` may borrow from
+ * the store, because it is not accessed after the first write. */
 int catalog_change_touch_check(struct catalog_change *change, struct slice node,
                                const struct catalog_check *check);
-/* The change will end the sessions that depend on the check, with all others in one look at the
- * node's sessions: one look for each takes squares. `reason`: "critical", ... */
+/* Queues a check whose dependent sessions must be invalidated. catalog_change_finish handles all
+ * queued checks in one pass over the node's sessions, because one pass per check would take
+ * quadratic time. `reason` is a word such as "critical". */
 int catalog_change_lose_check(struct catalog_change *change, struct slice check_id,
                               const char *reason);
 
-/* Ends all sessions of the node; `spare_ttl`: but those that live by their TTL alone. */
+/* Invalidates all sessions of the node. With `spare_ttl`, sessions that depend only on their TTL
+ * survive. */
 int catalog_change_end_sessions(struct catalog_change *change, struct slice node, bool spare_ttl);
-/* Writes a check, complete, of a node that is there, and a node's record in place of the one of its
- * name. */
+/* Writes a check. Its defaults must have been filled in, and its node must exist. */
 int catalog_write_check(struct catalog_change *change, struct catalog_check *check);
+/* Writes a node record, replacing any node of the same name. */
 int catalog_write_node(struct catalog_change *change, const struct catalog_node *record);
 
-/* Removes all services and checks of a node, but for the check `kept` (empty: none). */
+/* Removes all services and checks of a node, except the check with the ID `kept` (which may be
+ * empty). */
 int catalog_strip_node(struct catalog_change *change, struct slice node, struct slice kept);
 
-/* The member that the node stood for has gone for good: what nobody checks any more is removed, and
- * the sessions end. Those that live by their TTL alone go on; then the bare node stays for them,
- * without an id and with a critical serfHealth, until catalog_member_set is told so again. Nothing
- * else may have changed before. */
+/* Handles a node whose member has left permanently. Removes its services and checks, which no agent
+ * updates any more, and invalidates its sessions.
+ *
+ * Sessions that depend only on their TTL survive. If there are any, the node stays, with no ID and
+ * a critical serfHealth check, until a later CATALOG_MEMBER_GONE finds that they have ended. Call
+ * this before making any other change in `change`. */
 int catalog_retire_node(struct catalog_change *change, struct slice node);
 
-/* Removals; a missing record is no error. `node` and ids must not be borrowed from the store. */
+/* The following functions remove a record, and succeed if it does not exist. `node` and the IDs
+ * must not borrow from the store. */
 int catalog_remove_node(struct catalog_change *change, struct slice node);
 int catalog_remove_service(struct catalog_change *change, struct slice node,
                            struct slice service_id);

@@ -1,4 +1,5 @@
-/* Members in the catalog: judged by their id, whatever names they share. */
+/* Applies the status of gossip members to the catalog. Members are identified by ID, even if
+ * several share a name. */
 
 #include <assert.h>
 
@@ -6,10 +7,11 @@
 
 #define MEMBER_CHECK SLICE_LITERAL(CATALOG_SERF_CHECK_ID)
 #define MEMBER_CHECK_NAME SLICE_LITERAL("Serf Health Status")
-/* Marks a retired node: no agent writes this. */
+/* The serfHealth output that marks a retired node. No agent writes this text. */
 #define MEMBER_RETIRED_OUTPUT SLICE_LITERAL("Agent left, the node stays for its sessions")
 
-/* Whether the node has sessions: any, or with `check` such as depend on it. */
+/* Reports whether the node has any sessions or, if `check` is not empty, any that depend on that
+ * check. */
 static int member_has_sessions(struct store_txn *txn, struct slice node, struct slice check,
                                bool *has)
 {
@@ -28,7 +30,7 @@ static int member_has_sessions(struct store_txn *txn, struct slice node, struct 
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-/* Takes the node's id away, and marks it. */
+/* Clears the node's ID and marks the node as retired. */
 static int member_mark_retired(struct catalog_change *change, struct slice name)
 {
     struct catalog_check check = {
@@ -43,14 +45,15 @@ static int member_mark_retired(struct catalog_change *change, struct slice name)
     struct buffer copy = {0};
     int rc = catalog_node_get(change->txn, name, &node);
 
-    if (rc == 0) { /* Copied: the first write ends what is borrowed. */
+    /* Copy the node, because the first write invalidates slices read from the store. */
+    if (rc == 0) {
         catalog_node_encode(&copy, &node);
         rc = copy.failed ? STORE_ENOMEM : 0;
     }
     if (rc == 0) {
         const bool decoded = catalog_node_decode(buffer_slice(&copy), &node);
 
-        assert(decoded); /* Our own bytes. */
+        assert(decoded); /* The bytes were encoded just above. */
         node.id = SLICE_EMPTY;
         rc = catalog_write_node(change, &node);
     }
@@ -84,7 +87,7 @@ bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *n
            slice_equal(check.output, MEMBER_RETIRED_OUTPUT);
 }
 
-/* What stands under the member's name: its own node, another one's, or nothing. */
+/* Which node has the member's name: none, the member's own, or one with another ID. */
 enum member_place { MEMBER_PLACE_FREE, MEMBER_PLACE_OWN, MEMBER_PLACE_TAKEN };
 
 static int member_place(struct store_txn *txn, const struct catalog_node *member,
@@ -126,7 +129,8 @@ int catalog_member_set(struct store_txn *txn, uint64_t index, struct session_sta
     int rc = member_place(txn, &own.node, &place);
 
     own.of_member = true;
-    own.skip_node_update = place == MEMBER_PLACE_OWN; /* The member's agent says the rest of it. */
+    /* The member's agent maintains the rest of the node record. */
+    own.skip_node_update = place == MEMBER_PLACE_OWN;
     own.spare_sessions = status == CATALOG_MEMBER_SILENT;
     if (rc != 0) {
         return rc;
@@ -146,11 +150,11 @@ int catalog_member_set(struct store_txn *txn, uint64_t index, struct session_sta
                                                               SLICE_EMPTY, SLICE_EMPTY, ended)
                                          : 0;
     }
-    assert(false); /* Decoding lets no other one through. */
+    assert(false); /* Decoding rejects any other status. */
     return STORE_ECORRUPT;
 }
 
-/* Whether the member's serfHealth has the status that the registration gives it. */
+/* Returns true if the stored serfHealth check already has the status given in the registration. */
 static bool member_check_is_written(struct store_txn *txn,
                                     const struct catalog_registration *registration)
 {
@@ -162,7 +166,7 @@ static bool member_check_is_written(struct store_txn *txn,
            slice_equal(stored.status, told.status);
 }
 
-/* Whether the node is retired already, and has its sessions still. */
+/* Returns true if the node is already retired and still has sessions. */
 static bool member_is_bare(struct store_txn *txn, struct slice name)
 {
     struct catalog_node node;
@@ -180,7 +184,7 @@ bool catalog_member_is_settled(struct store_txn *txn, enum catalog_member_status
     bool has_sessions = false;
 
     if (member_place(txn, &registration->node, &place) != 0) {
-        return true; /* The next look reads it. */
+        return true; /* On a read error, leave the member to the next reconciliation. */
     }
     if (status != CATALOG_MEMBER_ALIVE && place != MEMBER_PLACE_OWN) {
         return true;
@@ -194,7 +198,8 @@ bool catalog_member_is_settled(struct store_txn *txn, enum catalog_member_status
                  service.port == registration->service.port));
     case CATALOG_MEMBER_SILENT:
         return member_check_is_written(txn, registration);
-    case CATALOG_MEMBER_FAILED: /* SILENT may have been said before. */
+    /* After SILENT, the check is already critical but its sessions remain. */
+    case CATALOG_MEMBER_FAILED:
         return member_check_is_written(txn, registration) &&
                member_has_sessions(txn, registration->node.name, MEMBER_CHECK, &has_sessions) ==
                    0 &&

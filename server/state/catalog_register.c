@@ -1,4 +1,5 @@
-/* Registrations: everything is checked first, then written. */
+/* Applies catalog registrations. A registration is validated completely before anything is
+ * written. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -8,7 +9,7 @@
 
 #define STATUS_DEFAULT SLICE_LITERAL("critical")
 
-/* For "%.*s": printf takes an int, and no NULL. */
+/* Arguments for "%.*s", which needs an int length and a non-NULL pointer. */
 static int text_size(struct slice text)
 {
     return text.size > ERRMSG_BYTES_MAX ? ERRMSG_BYTES_MAX : (int)text.size;
@@ -19,22 +20,22 @@ static const char *text_data(struct slice text)
     return text.size == 0 ? "" : text.data;
 }
 
-/* A registration, completed (ids that default to names), with what was found out about it. */
+/* A registration with its defaults filled in, and the facts that validation found out about it. */
 struct registration_plan {
     struct store_txn *txn;
     const struct catalog_registration *registration;
-    struct catalog_service service; /* if registration->has_service */
-    bool node_exists;               /* by name */
-    bool renamed;                   /* another node has the id: that one goes */
-    struct catalog_name old_name;   /* of the other one */
-    uint64_t renamed_create_index;  /* what the node inherits from it */
-    bool taken_over; /* the name was another member's: what that one registered goes */
+    struct catalog_service service; /* Set if registration->has_service. */
+    bool node_exists;               /* A node with this name exists. */
+    bool renamed; /* The ID is stored under another name; that node will be retired. */
+    struct catalog_name old_name;  /* The node's previous name, if renamed. */
+    uint64_t renamed_create_index; /* The CreateIndex inherited from the old node. */
+    bool taken_over; /* Another member had this name; its services and checks will be removed. */
     struct errmsg *err;
 };
 
-/* --- checking --- */
+/* --- validation --- */
 
-/* As Go's uuid package words it. */
+/* Validates a node ID, with the error messages of Go's uuid package. */
 static int check_node_id(struct slice id, struct errmsg *err)
 {
     if (id.size != UUID_TEXT_BYTES) {
@@ -60,7 +61,7 @@ static int check_node_id(struct slice id, struct errmsg *err)
     return 0;
 }
 
-/* Our own bound; Consul has none. An empty name is the caller's to refuse. */
+/* Enforces Proconsul's limits on names; Consul has none. The caller must reject empty names. */
 static int check_name(const char *what, struct slice name, struct errmsg *err)
 {
     if (name.size > 0 && !catalog_name_valid(name)) {
@@ -70,7 +71,7 @@ static int check_name(const char *what, struct slice name, struct errmsg *err)
     return 0;
 }
 
-/* What Consul checks before it looks at its state. */
+/* Performs the checks that Consul makes before it reads its state. */
 static int check_request(struct registration_plan *plan)
 {
     const struct catalog_node *node = &plan->registration->node;
@@ -103,7 +104,8 @@ static int check_request(struct registration_plan *plan)
     return rc != 0 ? rc : check_name("Service name", plan->service.name, plan->err);
 }
 
-/* Whether the node has a serfHealth check that is not critical: somebody lives there. */
+/* Reports whether the node is alive, meaning that it has a serfHealth check that is not
+ * critical. */
 static int node_alive(struct store_txn *txn, struct slice node, bool *alive)
 {
     struct catalog_check check;
@@ -113,8 +115,8 @@ static int node_alive(struct store_txn *txn, struct slice node, bool *alive)
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-/* The node's name is taken by `holder`, under another id or none. A node without an id may be given
- * one, a dead one may be replaced. */
+/* Checks whether the registration may take its name from `holder`, a node with another ID or none.
+ * A node without an ID may be given one, and a dead node may be replaced. */
 static int check_name_free(struct registration_plan *plan, const struct catalog_node *holder)
 {
     const struct catalog_node *node = &plan->registration->node;
@@ -130,7 +132,7 @@ static int check_name_free(struct registration_plan *plan, const struct catalog_
     char address[ERRMSG_BYTES_MAX] = "";
     if (plan->renamed) {
         (void)snprintf(address, sizeof(address), " (%.*s)", text_size(node->address),
-                       text_data(node->address)); /* Cut at most, as the whole text is. */
+                       text_data(node->address));
     }
     return errmsg_set(plan->err, CATALOG_EINVAL,
                       "failed inserting node: Error while renaming Node ID: \"%.*s\"%s: Node name "
@@ -183,7 +185,7 @@ static bool meta_key_valid(struct slice key)
     return true;
 }
 
-/* NULL when the pair is fine, else what is wrong with it. */
+/* Returns the error message for an invalid metadata pair, or NULL if the pair is valid. */
 static const char *meta_pair_fault(struct slice key, struct slice value)
 {
     static_assert(CATALOG_META_KEY_BYTES_MAX == 128 && CATALOG_META_VALUE_BYTES_MAX == 512,
@@ -241,7 +243,7 @@ static int check_service(struct registration_plan *plan)
     return 0;
 }
 
-/* Fills what a check may leave out. */
+/* Fills in the defaults for a check's node, ID and status. */
 static void check_complete(const struct registration_plan *plan, struct catalog_check *check)
 {
     if (check->node.size == 0) {
@@ -255,7 +257,8 @@ static void check_complete(const struct registration_plan *plan, struct catalog_
     }
 }
 
-/* Whether the service will be there when the check is written. */
+/* Returns 0 if the service exists or is part of this registration, and otherwise STORE_ENOTFOUND or
+ * another store error. */
 static int check_service_known(const struct registration_plan *plan, struct slice service_id)
 {
     struct catalog_service service;
@@ -316,7 +319,8 @@ static int check_checks(struct registration_plan *plan)
     return 0;
 }
 
-/* In Consul's order, so that of several faults the same one is named. */
+/* Validates in the same order as Consul, so that a request with several errors gets the same
+ * message. */
 static int registration_check(struct registration_plan *plan)
 {
     int rc = check_request(plan);
@@ -332,7 +336,7 @@ static int registration_check(struct registration_plan *plan)
 
 /* --- writing --- */
 
-/* Keeps STORE_NODE_ID in step when the node called `name` changes from one id to another. */
+/* Updates STORE_NODE_ID when the node called `name` changes from `old_id` to `new_id`. */
 static int write_node_id(struct catalog_change *change, struct slice old_id, struct slice new_id,
                          struct slice name)
 {
@@ -342,7 +346,7 @@ static int write_node_id(struct catalog_change *change, struct slice old_id, str
 
     if (old_id.size > 0 && !slice_equal_nocase(old_id, new_id)) {
         valid = catalog_key_begin(&key, old_id);
-        assert(valid); /* It was stored. */
+        assert(valid); /* Stored IDs are valid. */
         rc = store_delete(change->txn, STORE_NODE_ID, catalog_key_slice(&key));
         if (rc != 0) {
             return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
@@ -352,7 +356,7 @@ static int write_node_id(struct catalog_change *change, struct slice old_id, str
         return 0;
     }
     valid = catalog_key_begin(&key, new_id) && catalog_key_begin(&value, name);
-    assert(valid); /* Both were checked. */
+    assert(valid); /* The ID and name have been validated. */
     return store_put(change->txn, STORE_NODE_ID, catalog_key_slice(&key),
                      catalog_key_slice(&value));
 }
@@ -366,7 +370,7 @@ int catalog_write_node(struct catalog_change *change, const struct catalog_node 
     struct slice old_bytes = SLICE_EMPTY;
     const bool valid = catalog_key_begin(&key, node.name);
 
-    assert(valid); /* It was checked. */
+    assert(valid); /* The name has been validated. */
     int rc = store_get(change->txn, STORE_NODE, catalog_key_slice(&key), &old_bytes);
     if (rc != 0 && rc != STORE_ENOTFOUND) {
         return rc;
@@ -402,7 +406,8 @@ int catalog_write_node(struct catalog_change *change, const struct catalog_node 
     return write_node_id(change, catalog_name_slice(&old_id), node.id, node.name);
 }
 
-/* The service's entry in the table of names goes from `old_name` (empty: none) to its own. */
+/* Moves the instance's STORE_SERVICE_NAME entry from `old_name` to its current name. `old_name` is
+ * empty for a new instance. */
 static int write_service_name(struct catalog_change *change, const struct catalog_service *service,
                               struct slice old_name)
 {
@@ -415,7 +420,7 @@ static int write_service_name(struct catalog_change *change, const struct catalo
     }
     valid = catalog_key_begin(&key, service->name) && catalog_key_add(&key, service->node) &&
             catalog_key_add(&key, service->id);
-    assert(valid); /* They were checked. */
+    assert(valid); /* The names have been validated. */
     rc = store_put(change->txn, STORE_SERVICE_NAME, catalog_key_slice(&key), SLICE_EMPTY);
     if (rc == 0) {
         rc = catalog_change_touch_service(change, service->name);
@@ -425,7 +430,7 @@ static int write_service_name(struct catalog_change *change, const struct catalo
     }
     valid = catalog_key_begin(&key, old_name) && catalog_key_add(&key, service->node) &&
             catalog_key_add(&key, service->id);
-    assert(valid); /* It was stored. */
+    assert(valid); /* Stored names are valid. */
     rc = store_delete(change->txn, STORE_SERVICE_NAME, catalog_key_slice(&key));
     if (rc != 0) {
         return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
@@ -442,7 +447,7 @@ static int write_service(struct catalog_change *change, const struct registratio
     struct slice old_bytes = SLICE_EMPTY;
     const bool valid = catalog_key_begin(&key, service.node) && catalog_key_add(&key, service.id);
 
-    assert(valid); /* It was checked. */
+    assert(valid); /* The names have been validated. */
     int rc = store_get(change->txn, STORE_SERVICE, catalog_key_slice(&key), &old_bytes);
     if (rc != 0 && rc != STORE_ENOTFOUND) {
         return rc;
@@ -454,7 +459,8 @@ static int write_service(struct catalog_change *change, const struct registratio
 
     service.create_index = exists ? old.create_index : change->index;
     if (exists) {
-        /* The spelling of the node's name alone is no change of the service. */
+        /* A difference only in the case of the node's name does not count as a change to the
+         * service. */
         service.node = old.node;
         service.modify_index = old.modify_index;
         buffer_clear(&change->record);
@@ -481,8 +487,8 @@ static int write_service(struct catalog_change *change, const struct registratio
     return write_service_name(change, &service, catalog_name_slice(&old_name));
 }
 
-/* Copies the service's name and tags into the check, as Consul does at this moment only: a service
- * that is registered anew leaves its checks as they are. */
+/* Copies the service's name and tags into the check. Like Consul, this happens only when the check
+ * is written, so registering the service again does not update its checks. */
 static int write_check_inherit(struct catalog_change *change, struct slice node,
                                struct catalog_check *check)
 {
@@ -493,15 +499,15 @@ static int write_check_inherit(struct catalog_change *change, struct slice node,
     }
     const int rc = catalog_service_get(change->txn, node, check->service_id, &service);
     if (rc != 0) {
-        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc; /* It was checked to be there. */
+        return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc; /* Validation found the service. */
     }
     check->service_name = service.name;
     check->service_tags = service.tags;
     return 0;
 }
 
-/* Encodes the check for its key into change->record; *same tells that nothing would change. All
- * that is borrowed from the store is used up here, but for old's slices. */
+/* Encodes the check into change->record, and sets *same if it equals the stored record. This copies
+ * everything that `check` borrows from the store. The slices in `old` remain borrowed. */
 static int write_check_encode(struct catalog_change *change, struct slice key,
                               struct catalog_check *check, struct catalog_check *old, bool *exists,
                               bool *same)
@@ -541,7 +547,7 @@ int catalog_write_check(struct catalog_change *change, struct catalog_check *che
     const bool critical = catalog_check_is_critical(check);
     const bool valid = catalog_key_begin(&key, check->node) && catalog_key_add(&key, check->id);
 
-    assert(valid); /* It was checked. */
+    assert(valid); /* The names have been validated. */
     int rc = write_check_inherit(change, check->node, check);
     if (rc == 0) {
         rc = write_check_encode(change, catalog_key_slice(&key), check, &old, &exists, &same);
@@ -555,14 +561,15 @@ int catalog_write_check(struct catalog_change *change, struct catalog_check *che
         if (!slice_equal(old.status, check->status)) {
             journal_see_check(change->txn, check);
         }
-        /* What it was may have concerned another service, or the node as a whole. */
+        /* The old version of the check may have belonged to another service, or to the node
+         * itself. */
         rc = exists ? catalog_change_touch_check(change, check->node, &old) : 0;
         if (rc == 0) {
             rc = store_put(change->txn, STORE_CHECK, catalog_key_slice(&key),
                            buffer_slice(&change->record));
         }
         const bool decoded = catalog_check_decode(buffer_slice(&change->record), &written);
-        assert(decoded); /* Our own bytes; the ones in `check` may be gone from the map. */
+        assert(decoded); /* Use this copy, because the writes may have invalidated `check`. */
         if (rc == 0) {
             rc = catalog_change_touch_check(change, check->node, &written);
         }
@@ -583,7 +590,7 @@ static int write_checks(struct catalog_change *change, const struct registration
 
     for (uint32_t i = 0; i < plan->registration->check_count; i++) {
         const bool decoded = catalog_check_decode(reader_string(&it), &check);
-        assert(decoded); /* They were all checked. */
+        assert(decoded); /* All checks have been validated. */
         check_complete(plan, &check);
         const int rc = catalog_write_check(change, &check);
         if (rc != 0) {
@@ -605,8 +612,9 @@ static int registration_write(struct catalog_change *change, const struct regist
         node.create_index = plan->renamed_create_index;
     }
     if (rc == 0 && plan->taken_over) {
-        /* Its serfHealth stays, the new one's from now on, and with it sessions that depend on
-         * nothing else: whoever holds them may live on beside a server that was made anew. */
+        /* Keep serfHealth, which now belongs to the new member, and with it the sessions that
+         * depend on no other check. Their holders may still be running next to a server that was
+         * reinstalled. */
         rc = catalog_strip_node(change, node.name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
     }
     if (rc == 0 && !(plan->node_exists && plan->registration->skip_node_update)) {
@@ -636,6 +644,6 @@ int catalog_register(struct store_txn *txn, uint64_t index, struct session_stamp
     change.spare_sessions = registration->spare_sessions;
     rc = registration_write(&change, &plan);
     catalog_change_deinit(&change);
-    assert(rc != CATALOG_EINVAL); /* Nothing is found wrong once writing has begun. */
+    assert(rc != CATALOG_EINVAL); /* Validation is complete before the first write. */
     return rc;
 }

@@ -1,4 +1,5 @@
-/* A catalog write in progress: what it removes, whose sessions it ends, which indexes it moves. */
+/* The common parts of all catalog writes: removing records, invalidating sessions and advancing
+ * indexes. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -8,10 +9,10 @@
 #include "server/state/coordinate.h"
 #include "server/state/journal.h"
 
-/* Longest cause of a session's end: texts around one id. */
+/* Maximum length of the cause recorded for an invalidated session: one name and some fixed text. */
 enum { CAUSE_BYTES_MAX = CATALOG_NAME_BYTES_MAX + 64 };
 
-/* Small enough to share a page of LMDB with other records. */
+/* Size limit of the CATALOG_RECENT_CHECKS record, chosen so that it needs no LMDB overflow page. */
 enum { RECENT_CHECKS_BYTES = 1900 };
 
 void catalog_change_init(struct catalog_change *change, struct store_txn *txn, uint64_t index,
@@ -28,17 +29,18 @@ void catalog_change_deinit(struct catalog_change *change)
     buffer_deinit(&change->record);
 }
 
-/* Wakes who waits for something about the node or service of this name. */
+/* Records a change for the blocking queries on the node or service called `name`. */
 static void change_note(struct catalog_change *change, enum store_topic topic, struct slice name)
 {
     struct catalog_key key;
     const bool valid = catalog_key_begin(&key, name);
 
-    assert(valid); /* No other name is ever stored. */
+    assert(valid); /* Only valid names are ever stored. */
     store_note(change->txn, topic, catalog_key_slice(&key));
 }
 
-/* Moves the index of a service name, or, without instances, forgets it as disappeared. */
+/* Advances the index of a service name or, if it has no instances left, records that the name has
+ * disappeared. */
 static int change_move_service(struct catalog_change *change, struct slice service)
 {
     struct catalog_key key;
@@ -56,7 +58,7 @@ static int change_move_service(struct catalog_change *change, struct slice servi
     }
     rc = store_delete(change->txn, STORE_INDEX, catalog_key_slice(&key));
     if (rc == STORE_ENOTFOUND) {
-        return 0; /* It had disappeared before: a check still knew it. */
+        return 0; /* The name disappeared earlier, and only a check still referred to it. */
     }
     return rc != 0 ? rc : store_index_set(change->txn, CATALOG_INDEX_EXTINCTION, change->index);
 }
@@ -67,8 +69,8 @@ int catalog_change_touch_service(struct catalog_change *change, struct slice ser
     return change_move_service(change, service);
 }
 
-/* All service names of the node, each once per instance. Index records are not what is scanned, so
- * that the scan stays valid. */
+/* Advances the index of every service on the node. The writes go to a different table than the one
+ * being scanned, so the scan stays valid. */
 static int change_touch_node(struct catalog_change *change, struct slice node)
 {
     struct catalog_scan scan;
@@ -80,7 +82,7 @@ static int change_touch_node(struct catalog_change *change, struct slice node)
         return rc;
     }
     while ((rc = catalog_services_next(&scan, &service)) == 0) {
-        /* Copied: the first write ends what was borrowed. */
+        /* Copy the name, because the first write invalidates slices read from the store. */
         catalog_name_copy(&name, service.name);
         rc = change->nodes ? catalog_change_touch_service(change, catalog_name_slice(&name))
                            : change_move_service(change, catalog_name_slice(&name));
@@ -94,13 +96,13 @@ static int change_touch_node(struct catalog_change *change, struct slice node)
 
 /* --- sessions --- */
 
-/* A check that turned critical or went. */
+/* A check that became critical or was removed. */
 struct change_loss {
     struct slice check_id;
     struct slice reason;
 };
 
-/* In the order of ids, then in the order they came. */
+/* Orders lost checks by ID. Equal IDs keep the order in which they were added. */
 static int change_compare_losses(const void *left, const void *right)
 {
     const struct change_loss *a = left;
@@ -122,7 +124,7 @@ int catalog_change_lose_check(struct catalog_change *change, struct slice check_
     return change->lost.failed ? STORE_ENOMEM : 0;
 }
 
-/* Passes an ended session on, with its cause. */
+/* Appends an invalidated session and its cause to change->ended. */
 static void change_put_ended(struct catalog_change *change, struct slice id, const char *kind,
                              struct slice what, struct slice reason)
 {
@@ -135,7 +137,8 @@ static void change_put_ended(struct catalog_change *change, struct slice id, con
     buffer_put_string(change->ended, slice_from(cause, (size_t)size));
 }
 
-/* `losses` and `ids` have room for all that was lost. */
+/* Invalidates the sessions that depend on lost checks. `losses` and `ids` are scratch arrays of
+ * change->lost_count elements. */
 static int change_end_by_losses(struct catalog_change *change, struct slice node,
                                 struct change_loss *losses, struct slice *ids, struct buffer *ended)
 {
@@ -145,7 +148,7 @@ static int change_end_by_losses(struct catalog_change *change, struct slice node
         losses[i].check_id = reader_string(&lost);
         losses[i].reason = reader_string(&lost);
     }
-    assert(reader_done(&lost)); /* Our own bytes. */
+    assert(reader_done(&lost)); /* catalog_change_lose_check wrote these bytes. */
     qsort(losses, change->lost_count, sizeof(*losses), change_compare_losses);
     for (size_t i = 0; i < change->lost_count; i++) {
         ids[i] = losses[i].check_id;
@@ -200,7 +203,7 @@ int catalog_change_end_sessions(struct catalog_change *change, struct slice node
     return rc;
 }
 
-/* --- settling --- */
+/* --- finishing a write --- */
 
 static int change_table(struct catalog_change *change, bool changed, struct slice index_name,
                         enum store_topic topic, struct slice node)
@@ -219,7 +222,8 @@ void catalog_change_note_node(struct catalog_change *change, struct slice node)
     change_note(change, STORE_TOPIC_CHECK, node);
 }
 
-/* For catalog_checks_changed; before the checks' index moves. */
+/* Adds this change to the record that catalog_checks_changed reads. Must run before the checks
+ * index is advanced. */
 static int change_remember_checks(struct catalog_change *change, struct slice node)
 {
     struct buffer record = {0};
@@ -282,8 +286,8 @@ int catalog_change_touch_check(struct catalog_change *change, struct slice node,
         change->node_wide = true;
         return 0;
     }
-    /* The name that the check was registered for, and, since the check keeps that when the service
-     * takes another, the one which it is shown under now. */
+    /* Two service names may be affected: the one stored in the check, and the service's current
+     * name. They differ if the service was renamed after the check was written. */
     if (catalog_name_valid(check->service_name)) {
         catalog_name_copy(&names[count++], check->service_name);
     }
@@ -312,14 +316,16 @@ int catalog_remove_check(struct catalog_change *change, struct slice node, struc
     }
     catalog_name_copy(&id, check.id);
     if (check.service_id.size == 0) {
-        change->services = true; /* Consul moves it here, though not when the check comes. */
+        /* Consul advances the services index when a node-level check is removed, but not when one
+         * is added. */
+        change->services = true;
     }
     rc = catalog_change_touch_check(change, node, &check);
     if (rc != 0) {
         return rc;
     }
     const bool valid = catalog_key_begin(&key, node) && catalog_key_add(&key, check_id);
-    assert(valid); /* It was found. */
+    assert(valid); /* The lookup above succeeded with these names. */
     rc = store_delete(change->txn, STORE_CHECK, catalog_key_slice(&key));
     if (rc != 0) {
         return rc;
@@ -328,7 +334,7 @@ int catalog_remove_check(struct catalog_change *change, struct slice node, struc
     return catalog_change_lose_check(change, catalog_name_slice(&id), reason);
 }
 
-/* Packs the ids of the service's checks. */
+/* Appends the IDs of the service's checks to `ids`. */
 static int remove_service_collect(struct catalog_change *change, struct slice node,
                                   struct slice service_id, struct buffer *ids)
 {
@@ -360,7 +366,7 @@ static int remove_service_checks(struct catalog_change *change, struct slice nod
 
     while (rc == 0 && !reader_done(&it)) {
         const struct slice id = reader_string(&it);
-        assert(!it.failed); /* Our own bytes. */
+        assert(!it.failed); /* The IDs were encoded just above. */
         rc = catalog_remove_check(change, node, id, "removed with its service");
     }
     buffer_deinit(&ids);
@@ -400,11 +406,11 @@ int catalog_remove_service(struct catalog_change *change, struct slice node,
         return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
     }
     change->services = true;
-    change->checks = true; /* Consul moves it even for a service without checks. */
+    change->checks = true; /* Consul advances the checks index even if the service has no checks. */
     return catalog_change_touch_service(change, catalog_name_slice(&name));
 }
 
-/* Packs the ids of all checks of the node but `kept`, and of all its services. */
+/* Collects the IDs of all the node's services, and of all its checks except `kept`. */
 static int strip_node_collect(struct catalog_change *change, struct slice node, struct slice kept,
                               struct buffer *checks, struct buffer *services)
 {
@@ -443,7 +449,7 @@ int catalog_strip_node(struct catalog_change *change, struct slice node, struct 
     int rc = strip_node_collect(change, node, kept, &checks, &services);
     struct reader it = reader_from(buffer_slice(&checks));
 
-    /* Checks first: a service without checks need not look for them among all of the node's. */
+    /* Remove the checks first, so that removing each service does not have to scan all of them. */
     while (rc == 0 && !reader_done(&it)) {
         rc = catalog_remove_check(change, node, reader_string(&it), "removed with its node");
     }
@@ -466,13 +472,13 @@ int catalog_remove_node(struct catalog_change *change, struct slice node)
         return rc == STORE_ENOTFOUND ? 0 : rc;
     }
     const bool has_id = catalog_key_begin(&id_key, found.id);
-    assert(change->lost_count == 0); /* A node goes before anything else changes. */
-    rc = catalog_change_end_sessions(change, node,
-                                     false); /* First: this is the cause that is to show. */
+    assert(change->lost_count == 0); /* Removing a node is always the first step of a change. */
+    rc = catalog_change_end_sessions(change, node, false);
     if (rc == 0) {
         rc = catalog_strip_node(change, node, SLICE_EMPTY);
-        buffer_clear(
-            &change->lost); /* Its sessions went first; another node's checks are others. */
+        /* The node's sessions have already ended, and its check IDs must not be matched against the
+         * sessions of another node later in this change. */
+        buffer_clear(&change->lost);
         change->lost_count = 0;
     }
     if (rc == 0) {
@@ -483,13 +489,13 @@ int catalog_remove_node(struct catalog_change *change, struct slice node)
     }
     if (rc == 0) {
         const bool valid = catalog_key_begin(&key, node);
-        assert(valid); /* It was found. */
+        assert(valid); /* The lookup above succeeded with this name. */
         rc = store_delete(change->txn, STORE_NODE, catalog_key_slice(&key));
     }
     if (rc != 0) {
         return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
     }
-    change->nodes = true; /* Each service that went has moved its own index. */
+    change->nodes = true; /* Removing each service has already advanced that service's index. */
     return 0;
 }
 
@@ -530,7 +536,7 @@ bool catalog_ended_next(struct reader *it, struct uuid *id, struct slice *cause)
     return true;
 }
 
-/* --- for sessions --- */
+/* --- lookups for the session module --- */
 
 static int sessions_node_get(struct store_txn *txn, struct slice node)
 {

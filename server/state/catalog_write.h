@@ -12,68 +12,73 @@
 #include "session/session.h"
 
 enum catalog_error {
-    /* Store errors pass through unchanged. */
-    CATALOG_EINVAL = -201, /* Consul's text is in the errmsg; nothing has changed */
+    /* Store errors are returned unchanged. */
+    /* The request is invalid and nothing has changed. The errmsg has Consul's message. */
+    CATALOG_EINVAL = -201,
 };
 
-/* Sessions that a catalog write has ended, each with its cause ("check 'x' critical"). `ended`
- * below is a buffer of these records, appended to; read it with `struct reader it =
- * reader_from(buffer_slice(&ended)); while (catalog_ended_next(&it, ...))`. */
+/* Reads the next record from an `ended` buffer, and returns false at the end. The functions below
+ * append one such record for each session that they invalidate, with a cause such as "check 'x'
+ * critical". `it` is a reader over the buffer, and `*cause` borrows from it. */
 bool catalog_ended_next(struct reader *it, struct uuid *id, struct slice *cause);
 
-/* Checks everything first, so that CATALOG_EINVAL leaves the transaction as it was. Ends the
- * sessions that depend on checks turned critical. An id that another node has means that this node
- * was renamed: the old one goes, with its services, checks and sessions, unless the new name is
- * that of a node which is alive (serfHealth exists and is not critical). Store errors: abort. */
+/* Applies a registration, and invalidates the sessions that depend on checks that become critical.
+ *
+ * If the node's ID is stored under another name, the node has been renamed, and the old node is
+ * retired as for CATALOG_MEMBER_GONE. The rename is rejected if the new name belongs to a live
+ * node, that is, one whose serfHealth check exists and is not critical.
+ *
+ * The registration is validated first, so CATALOG_EINVAL leaves the transaction unchanged. After a
+ * store error, the caller must abort the transaction. */
 int catalog_register(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                      const struct catalog_registration *registration, struct buffer *ended,
                      struct errmsg *err);
-/* Removes a service (service_id given), a check (check_id given), or the node with all it has. What
- * does not exist is no error. */
+/* Removes a service if `service_id` is given, else a check if `check_id` is given, else the node
+ * with everything on it. Removing something that does not exist succeeds. Invalidated sessions are
+ * appended to `ended`. Returns 0 or a store error. */
 int catalog_deregister(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                        struct slice node, struct slice service_id, struct slice check_id,
                        struct buffer *ended);
 
 /* --- members --- */
 
-/* What the leader says of a member: it is alive, it does not answer, or it has gone for good (it
- * left, was given up, or its place was taken by another one). */
+/* The status that the leader reports for a gossip member. A member is GONE if it has left, has been
+ * given up on, or has been replaced by another member. */
 enum catalog_member_status {
     CATALOG_MEMBER_ALIVE = 1,
     CATALOG_MEMBER_FAILED,
     CATALOG_MEMBER_GONE,
-    /* Said only by leaders whose configuration asks for it (session_check_grace,
-     * leave_ends_sessions): servers of older versions stop at them. */
+    /* A leader uses the next two only if session_check_grace or leave_ends_sessions is configured,
+     * because servers of older versions stop when they apply them. */
     CATALOG_MEMBER_SILENT,
     CATALOG_MEMBER_REMOVED,
     CATALOG_MEMBER_STATUS_LAST = CATALOG_MEMBER_REMOVED,
 };
 
-/* Brings one member into the catalog. A member is its id: `registration->node` names both id and
- * name, and what is said of an id changes no node that another one has.
- *
- * - ALIVE: the node of that name is the member's from now on, with the registration's service and
- *   checks. If another id had it, what that one had registered goes, because nobody checks it any
- *   more; sessions stay, except for those that depend on what goes.
- * - FAILED: the registration's checks are written, if the node is the member's, and the sessions
- *   that depend on them end.
- * - SILENT: as FAILED, but sessions live on until FAILED is said, too.
- * - GONE: services and checks go, and the node with them, unless sessions live on it by their TTL
- *   alone: then it stays for them, bare and critical, and is told GONE again when they have ended.
- * - REMOVED: the node goes with all that it has, those sessions, too (as in Consul).
- *
- * `ended` and errors as in catalog_register. Consul judges members by name. */
+/* Updates the catalog with the status of one member. Consul identifies members by name, but here
+ * the ID in `registration->node` counts. Only ALIVE changes a node that has another ID.
+ * - ALIVE: The member takes over the node of that name, with the service and checks in the
+ *   registration. If another ID had the node, its services and checks are removed, because no agent
+ *   updates them any more. Only sessions that depend on the removed checks end.
+ * - FAILED: The registration's checks are written, and the sessions that depend on them end.
+ * - SILENT: Like FAILED, but the sessions survive until FAILED is reported.
+ * - GONE: The node is removed with its services and checks. If it has sessions that depend only on
+ *   their TTL, an empty, critical node stays for them, and the leader reports GONE again once they
+ *   have ended.
+ * - REMOVED: The node is removed with everything on it, including those sessions, as in Consul.
+ * `ended` and the errors are as for catalog_register. */
 int catalog_member_set(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                        enum catalog_member_status status,
                        const struct catalog_registration *registration, struct buffer *ended,
                        struct errmsg *err);
-/* Whether catalog_member_set would change nothing: the leader need not propose it. */
+/* Returns true if catalog_member_set would change nothing, so that the leader need not propose the
+ * command. Only reads `txn`. */
 bool catalog_member_is_settled(struct store_txn *txn, enum catalog_member_status status,
                                const struct catalog_registration *registration);
-/* Whether a node only stays for sessions that its member left behind. */
+/* Returns true if the node's member is gone and the node remains only for its sessions. */
 bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *node);
 
-/* For session_create. */
+/* The catalog lookups that session_create needs. */
 extern const struct session_catalog catalog_for_sessions;
 
 #endif

@@ -1,3 +1,5 @@
+/* Storage of the cluster ID in STORE_SETTING. */
+
 #include "server/state/cluster_id.h"
 
 #include <assert.h>

@@ -1,8 +1,8 @@
 #ifndef SERVER_STATE_CLUSTER_ID_H
 #define SERVER_STATE_CLUSTER_ID_H
 
-/* The cluster's id as part of the replicated state: 128 random bits that a cluster gets once and
- * never changes, by which its servers know those of others. Pure, as catalog.h. */
+/* The cluster ID, stored in the replicated state. It consists of 128 random bits that are set once
+ * and never change. Servers use it to recognize servers of other clusters. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -10,10 +10,11 @@
 #include "kv/store.h"
 #include "kv/util/uuid.h"
 
-/* STORE_ENOTFOUND: it has none yet. Store errors pass through. */
+/* Gets the cluster ID. Returns 0, STORE_ENOTFOUND if none has been set yet, or another store
+ * error. */
 int cluster_id_get(struct store_txn *txn, struct uuid *out);
-/* Sets it if there is none; `*done` tells whether that was so. `id` is not zero. Store errors pass
- * through. */
+/* Sets the cluster ID unless there already is one, and reports in `*done` whether it did. `id` must
+ * not be zero. Returns 0 or a store error. */
 int cluster_id_set(struct store_txn *txn, const struct uuid *id, bool *done);
 
 #endif

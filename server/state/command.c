@@ -1,3 +1,5 @@
+/* Authorizes commands, applies them to the store, and estimates how long applying them takes. */
+
 #include "server/state/command_internal.h"
 
 #include <assert.h>
@@ -7,7 +9,7 @@
 #include "server/state/cluster_id.h"
 #include "server/state/coordinate.h"
 
-/* --- who may --- */
+/* --- authorization --- */
 
 static bool authorize_session_destroy(struct store_txn *txn, const struct caller *caller,
                                       const struct uuid *id)
@@ -70,7 +72,8 @@ int command_authorize(struct store_txn *txn, const struct caller *caller, struct
 {
     struct command command;
 
-    /* The leader refuses what does not decode. A bootstrap needs no token: it makes the first. */
+    /* The leader rejects malformed commands later. A bootstrap needs no token, because it creates
+     * the first one. */
     if (caller->unrestricted || !command_decode(bytes, &command) ||
         (command.type == COMMAND_ACL && command.acl.verb == ACL_BOOTSTRAP)) {
         return 0;
@@ -83,18 +86,18 @@ int command_authorize(struct store_txn *txn, const struct caller *caller, struct
 
 /* --- applying --- */
 
-/* What every command is applied with. */
+/* The context in which a command is applied. */
 struct apply {
     struct store_txn *txn;
-    uint64_t index;  /* the state's: */
-    uint64_t offset; /* so much above the log's */
-    size_t recorded; /* bytes of stamp.obituaries that were told */
+    uint64_t index;  /* The state's index: the log index plus `offset`. */
+    uint64_t offset; /* See restore_index_offset. */
+    size_t recorded; /* Bytes of stamp.end_records already reported to the observer. */
     struct session_stamp stamp;
-    const struct command_observer *observer; /* may be NULL */
+    const struct command_observer *observer; /* May be NULL. */
     struct command_result *result;
 };
 
-/* For module codes that are answers: the text in result->error goes to the client. */
+/* Turns a module's error into a rejection. The message in result->error is sent to the client. */
 static int apply_refused(struct apply *apply)
 {
     apply->result->status = COMMAND_REFUSED;
@@ -114,7 +117,7 @@ static void observe_ended(struct apply *apply, const struct uuid *id, struct sli
         struct command_session_end end_record = {.cause = cause};
         struct slice whose;
 
-        do { /* They are told in the order in which they ended. */
+        do { /* Sessions are reported in the order in which they ended, so search forward. */
             whose = reader_bytes(&it, UUID_BYTES);
             end_record.name = reader_string(&it);
             end_record.node = reader_string(&it);
@@ -141,7 +144,7 @@ static int apply_lock(struct apply *apply, const struct command *command)
     return rc;
 }
 
-/* Deleting what is not there is done. */
+/* Treats deleting a missing key as success. */
 static int apply_delete_result(int rc)
 {
     return rc == STORE_ENOTFOUND ? 0 : rc;
@@ -176,7 +179,7 @@ static int apply_kv(struct apply *apply, const struct command *command)
         *ok = true;
         return apply_delete_result(kv_delete_prefix(txn, index, key));
     }
-    assert(false); /* Decoding lets no other verb through. */
+    assert(false); /* Decoding rejects any other verb. */
     return STORE_ECORRUPT;
 }
 
@@ -200,7 +203,7 @@ static int apply_session_create(struct apply *apply, const struct command *comma
     if (apply->observer == NULL || apply->observer->session_created == NULL) {
         return 0;
     }
-    /* As stored, with its indexes. */
+    /* Pass the stored session to the observer, because it includes the indexes. */
     rc = session_get(apply->txn, &command->create.id, &created);
     if (rc != 0) {
         return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
@@ -221,7 +224,7 @@ static int apply_session_destroy(struct apply *apply, const struct command *comm
         }
     }
     apply->result->ok = true;
-    return rc == STORE_ENOTFOUND ? 0 : rc; /* One that is gone already was destroyed. */
+    return rc == STORE_ENOTFOUND ? 0 : rc; /* Destroying a missing session succeeds. */
 }
 
 static void observe_ended_all(struct apply *apply, const struct buffer *ended)
@@ -310,7 +313,8 @@ static void txn_answered(struct apply *apply, const struct buffer *answer)
     }
 }
 
-/* Refused operations are an answer, not a refusal of the command: result->ok is false then. */
+/* Applies a transaction. If an operation fails, the command itself is not rejected; result->ok is
+ * false and the response lists the errors. */
 static int apply_txn(struct apply *apply, const struct command *command)
 {
     struct store_savepoint savepoint;
@@ -393,7 +397,7 @@ static int apply_command(struct apply *apply, const struct command *command)
         apply->result->ok = true;
         return 0;
     }
-    assert(false); /* Decoding lets no other type through. */
+    assert(false); /* Decoding rejects any other type. */
     return STORE_ECORRUPT;
 }
 
@@ -462,12 +466,12 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
         rc = command.attested ? apply_attested(&apply, &command) : apply_command(&apply, &command);
     }
     buffer_deinit(&end_records);
-    /* Every module's code that is an answer has become a refusal above. */
+    /* Only store errors remain, because all other errors have been turned into rejections. */
     assert(rc == 0 || (rc < 0 && rc > -100));
     return rc;
 }
 
-/* --- how much there is to do --- */
+/* --- estimating the work --- */
 
 struct count {
     struct store_txn *txn;
@@ -506,7 +510,7 @@ static void count_locks(struct count *count, const struct uuid *session)
     count_below(count, STORE_SESSION_KEY, slice_from((const char *)session->bytes, UUID_BYTES));
 }
 
-/* The sessions of a node, and what they hold: all of it may end. */
+/* Counts a node's sessions and their locks, all of which the command might invalidate. */
 static void count_node(struct count *count, struct slice node)
 {
     struct session_scan scan;
@@ -567,9 +571,11 @@ size_t command_records(struct store_txn *txn, struct slice bytes, size_t max)
     struct command command;
 
     if (command_news(bytes) == COMMAND_NO_NEWS || !command_decode(bytes, &command)) {
-        return 0; /* A plain write is not worth decoding twice. */
+        return 0; /* Skip plain KV writes, which are not worth decoding twice. */
     }
-    switch ((uint8_t)command.type) { /* Not by the enum: the others touch what they name alone. */
+    /* The cast avoids a warning about unhandled types. Those touch only the records that they
+     * name. */
+    switch ((uint8_t)command.type) {
     case COMMAND_KV:
         if (command.kv.verb == COMMAND_KV_DELETE_PREFIX) {
             count_below(&count, STORE_KV, command.kv.key);
@@ -578,7 +584,7 @@ size_t command_records(struct store_txn *txn, struct slice bytes, size_t max)
     case COMMAND_SESSION_DESTROY:
         count_locks(&count, &command.destroy.id);
         break;
-    case COMMAND_MEMBER: /* It may take all that the node has. */
+    case COMMAND_MEMBER: /* May remove everything on the node. */
         count_node(&count, command.registration.node.name);
         break;
     case COMMAND_REGISTER:

@@ -1,9 +1,10 @@
 #ifndef SERVER_STATE_COMMAND_H
 #define SERVER_STATE_COMMAND_H
 
-/* The replicated state machine: the commands in the Raft log, and what applying one does to the
- * store. Applying depends on (state, term, index, bytes) alone. The leader stamps its clock into
- * the bytes when it appends them (command_stamp). */
+/* The replicated state machine: the commands in the Raft log and their effect on the store. The
+ * effect of a command depends only on the state, the entry's term and index, and the command's
+ * bytes. Time enters through command_stamp, with which the leader writes its clock into each
+ * command that it appends. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -22,36 +23,39 @@
 #include "server/state/txn.h"
 #include "session/session.h"
 
-/* Layout: u8 version, u8 type, u64 the leader's clock in milliseconds (little-endian, as all
- * numbers), then what the type has. Bytes of another version, of an unknown type, or with anything
- * after their end are no command. A change of what a command means, or of what its type may have,
- * is a new type or version, never the same bytes: servers that do not know it stop at it.
+/* A command consists of a u8 version, a u8 type, the leader's clock in milliseconds (u64), and then
+ * the fields of that type. All numbers are little-endian. A command with another version, an
+ * unknown type or trailing bytes is invalid.
  *
- * Bounds: a key has at most COMMAND_KEY_BYTES_MAX bytes, and is empty for delete-prefix alone; a
- * cause at most COMMAND_CAUSE_BYTES_MAX. Values and registrations are bounded by whoever takes them
- * in (kv_max_value_size, the HTTP body), a command as a whole by the log. */
+ * Any change to a command's meaning or fields needs a new type or version, so that older servers
+ * stop instead of applying it differently.
+ *
+ * The sizes of values and registrations are limited where they are received (kv_max_value_size, the
+ * HTTP body limit). The log limits the size of a whole command. */
 enum {
     COMMAND_VERSION = 1,
+    /* Maximum length of a KV key. Only delete-prefix accepts an empty key. */
     COMMAND_KEY_BYTES_MAX = 64 * 1024,
+    /* Maximum length of the cause given for destroying a session. */
     COMMAND_CAUSE_BYTES_MAX = 256,
 };
 
 enum command_type {
-    COMMAND_LEADER_START = 1, /* first command of each term: restarts lock-delays */
+    COMMAND_LEADER_START = 1, /* The first command of each term; restarts lock-delays. */
     COMMAND_KV = 2,
     COMMAND_SESSION_CREATE = 3,
     COMMAND_SESSION_DESTROY = 4,
     COMMAND_REGISTER = 5,
     COMMAND_DEREGISTER = 6,
-    COMMAND_REAP = 7,         /* tombstones up to an index, and lock-delays that are over */
-    COMMAND_TXN = 8,          /* operations that are applied as a whole or not at all */
-    COMMAND_AUTOPILOT = 12,   /* the configuration of autopilot */
-    COMMAND_RESTORE = 10,     /* a step of replacing the whole state (state/restore.h) */
-    COMMAND_COORDINATES = 11, /* a batch of network coordinates (state/coordinate.h) */
-    COMMAND_CLUSTER_ID = 13,  /* the cluster's id, if it has none (state/cluster_id.h) */
-    COMMAND_MEMBER = 14,      /* what the leader says of a member (catalog_member_set) */
-    COMMAND_ACL = 15,         /* a token, a policy or a role (state/acl.h) */
-    COMMAND_ATTESTED = 16,    /* evidence for the journal, and one of the others or nothing */
+    COMMAND_REAP = 7,         /* Removes old tombstones and expired lock-delays. */
+    COMMAND_TXN = 8,          /* A list of operations that is applied atomically. */
+    COMMAND_AUTOPILOT = 12,   /* Sets the autopilot configuration. */
+    COMMAND_RESTORE = 10,     /* One step of a restore (state/restore.h). */
+    COMMAND_COORDINATES = 11, /* A batch of network coordinates (state/coordinate.h). */
+    COMMAND_CLUSTER_ID = 13,  /* Sets the cluster ID if there is none (state/cluster_id.h). */
+    COMMAND_MEMBER = 14,      /* Sets the status of a member (catalog_member_set). */
+    COMMAND_ACL = 15,         /* Writes a token, policy or role (state/acl.h). */
+    COMMAND_ATTESTED = 16,    /* Evidence for the journal; may wrap another command. */
 };
 
 enum command_kv_verb {
@@ -71,131 +75,156 @@ enum command_restore_step {
     COMMAND_RESTORE_ABORT,
 };
 
-/* Encoding: each appends one whole command, its stamp still zero. A failed allocation shows in
- * out->failed; arguments beyond a bound give bytes that command_valid refuses. */
+/* Each command_encode_* function appends one complete command with a zero timestamp to `out`, and
+ * copies its arguments. It sets out->failed if memory runs out. Arguments that exceed a limit
+ * produce a command that command_valid rejects.
+ *
+ * This one encodes the command that a leader appends at the start of its term. */
 void command_encode_leader_start(struct buffer *out);
+/* Encodes a KV write. `cas` is used by the CAS verbs. `session` is used by lock and unlock, and may
+ * otherwise be NULL. */
 void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct slice key,
                        struct slice value, uint64_t flags, uint64_t cas,
                        const struct uuid *session);
+/* Encodes the creation of a session. The caller chooses its ID, which must not be zero. */
 void command_encode_session_create(struct buffer *out, const struct session *session);
-/* `cause` is logged by every server: "ttl expired", "destroyed by client", ...; cut at its bound.
- */
+/* Encodes the destruction of a session. Every server logs `cause`, such as "ttl expired". It is
+ * truncated to COMMAND_CAUSE_BYTES_MAX. */
 void command_encode_session_destroy(struct buffer *out, const struct uuid *id, struct slice cause);
+/* Encodes a call of catalog_register. */
 void command_encode_register(struct buffer *out, const struct catalog_registration *registration);
+/* Encodes a call of catalog_deregister. */
 void command_encode_deregister(struct buffer *out, struct slice node, struct slice service_id,
                                struct slice check_id);
-/* `registration`: as catalog_member_set takes it. */
+/* Encodes a call of catalog_member_set. */
 void command_encode_member(struct buffer *out, enum catalog_member_status status,
                            const struct catalog_registration *registration);
+/* Encodes a cleanup of expired lock-delays, of an abandoned restore, and of the tombstones up to
+ * log index `tombstone_index` (0 for none). */
 void command_encode_reap(struct buffer *out, uint64_t tombstone_index);
-/* `cas` counts with AUTOPILOT_SET_CAS. */
+/* Encodes a call of autopilot_set. `cas` is used only with AUTOPILOT_SET_CAS. */
 void command_encode_autopilot(struct buffer *out, enum autopilot_set_mode mode, uint64_t cas,
                               const struct autopilot_config *config);
-/* `id`: not zero. The result tells whether the cluster had none. */
+/* Encodes a call of cluster_id_set. `id` must not be zero. The result's `ok` is true if the cluster
+ * had no ID yet. */
 void command_encode_cluster_id(struct buffer *out, const struct uuid *id);
+/* Encodes a call of acl_apply. */
 void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl_record *record);
-/* `ops`: txn_op_encode's bytes. */
+/* Encodes a transaction. `ops` holds operations written by txn_op_encode. */
 void command_encode_txn(struct buffer *out, struct slice ops);
 
-/* `records`: restore_record_put's bytes, for ADD; `sum`: for FINISH. */
+/* Encodes one step of a restore. For ADD, `records` is a chunk written by restore_record_put. For
+ * FINISH, it is the output of restore_origin_encode, and `sum` is required. For the other steps
+ * `records` is empty and `sum` may be NULL. */
 void command_encode_restore(struct buffer *out, enum command_restore_step step,
                             const struct uuid *id, struct slice records,
                             const struct restore_sum *sum);
-/* `batch`: as coordinates_valid takes it. */
+/* Encodes a batch of coordinates, in the format that coordinates_valid accepts. */
 void command_encode_coordinates(struct buffer *out, struct slice batch);
 
-/* Wraps a command, so that what it does is written into the journal. Evidence with a kind is an
- * entry by itself, and `command` may be empty then. */
+/* Wraps an encoded command with evidence, so that its effects are recorded in the journal. If the
+ * evidence has a kind other than JOURNAL_EVIDENCE, it becomes an entry itself, and `command` may be
+ * empty. */
 void command_encode_attested(struct buffer *out, const struct journal_entry *evidence,
                              struct slice command);
-/* What a COMMAND_ATTESTED wraps; any other bytes as they are. */
+/* Returns the command inside a COMMAND_ATTESTED, borrowed from `command`. Returns any other input
+ * unchanged. */
 struct slice command_unwrap(struct slice command);
-/* What a command may mean to the journal. */
+/* How significant a command may be for the journal. */
 enum command_news {
-    COMMAND_NO_NEWS, /* nothing: it needs no evidence */
-    COMMAND_ROUTINE, /* a step in the ordinary life of a lock */
+    COMMAND_NO_NEWS, /* A plain KV write, which needs no evidence. */
+    COMMAND_ROUTINE, /* Creates or destroys a session, or acquires or releases a lock. */
     COMMAND_NOTABLE,
 };
+/* Classifies an encoded command by its type and verb, without validating it. */
 enum command_news command_news(struct slice command);
-/* Writes the leader's wall clock into a valid COMMAND_ATTESTED. */
+/* Writes the leader's wall clock, as Unix time, into a valid COMMAND_ATTESTED. */
 void command_stamp_wall(void *command, uint64_t wall_ms);
 
-/* Writes the leader's clock into an encoded command. False if the bytes are too short to be one. */
+/* Writes the leader's clock into an encoded command. Returns false if `size` is too small for a
+ * command. */
 bool command_stamp(void *command, size_t size, uint64_t now_ms);
-/* Whether the bytes decode completely: the leader refuses others before they reach the log. */
+/* Returns true if the bytes decode as a complete command. The leader rejects anything else before
+ * it reaches the log. */
 bool command_valid(struct slice command);
-/* What a valid command does. */
+/* Returns the type of a valid command. */
 enum command_type command_type_of(struct slice command);
-/* False: the command is no valid COMMAND_REGISTER. `out` borrows from it. */
+/* Extracts the registration from a COMMAND_REGISTER. `out` borrows from `command`. Returns false if
+ * the command is invalid or of another type. */
 bool command_registration(struct slice command, struct catalog_registration *out);
-/* What a valid COMMAND_KV does. */
+/* Returns the verb of a valid COMMAND_KV. */
 enum command_kv_verb command_kv_verb_of(struct slice command);
-/* Whether a valid command can make the state larger. A store that runs full refuses these, and
- * still takes what frees space. */
+/* Returns true if a valid command can make the state larger. When the store is nearly full, such
+ * commands are rejected, while those that free space are still accepted. */
 bool command_grows(struct slice command);
 
-/* Whether the caller may propose this command, as the state in `txn` is. Every write of a client
- * passes here. Returns 0, or a caller_error with Consul's text in `err`. */
+/* Checks whether the caller may propose the command, given the state in `txn`. Every client write
+ * goes through this function. Returns 0, or a caller_error with Consul's message in `err`. */
 int command_authorize(struct store_txn *txn, const struct caller *caller, struct slice bytes,
                       struct errmsg *err);
 
-/* Whether applying the command takes as long as the state is large: not on the loop, then, and in a
- * transaction of its own. Afterwards everybody who waits for anything must be woken. */
+/* Returns true if the command replaces the whole state, which takes time proportional to its size.
+ * Such a command must be applied outside the event loop, in its own transaction. All blocking
+ * queries must be woken afterwards. */
 bool command_replaces_state(struct slice command);
-/* How many records, up to `max`, applying the command goes through beyond those that it names: the
- * keys below a prefix, the locks of sessions that it ends, what it reaps; `max` for one that
- * replaces the state. It tells how long applying would take now, and is no part of the state
- * machine: `txn`, of either kind, is only read. What does not decode, or cannot be read, counts for
- * nothing: applying says what is wrong with it. */
+/* Estimates how long applying a command would take. Returns the number of records, up to `max`,
+ * that it would process besides those that it names: keys under a prefix, locks of invalidated
+ * sessions, and reaped records. A command that replaces the state counts as `max`.
+ *
+ * This function is not part of the state machine, and only reads `txn`. It ignores decoding and
+ * read errors, which command_apply reports later. */
 size_t command_records(struct store_txn *txn, struct slice bytes, size_t max);
 
-/* Beside the store's errors. */
+/* The one error that command_apply can return besides store errors. */
 enum { COMMAND_EUNKNOWN = -401 };
 
 enum command_status {
-    COMMAND_DONE = 0,    /* `ok` is the answer */
-    COMMAND_REFUSED = 1, /* `error` is Consul's text, for a 500 */
-    COMMAND_DENIED = 2,  /* the same for a 403 */
+    COMMAND_DONE = 0,    /* The command was applied; `ok` has the outcome. */
+    COMMAND_REFUSED = 1, /* Rejected with HTTP 500; `error` has the message. */
+    COMMAND_DENIED = 2,  /* Rejected with HTTP 403; `error` has the message. */
 };
 
 struct command_result {
     enum command_status status;
-    bool ok; /* cas matched, lock granted, ... ; true where there is nothing to tell */
+    bool ok; /* The outcome of a conditional write, such as CAS or lock. True for other writes. */
     struct errmsg error;
-    uint64_t index; /* that it was applied at */
-    /* What a transaction answers (state/txn.h), in observer->answers. */
+    uint64_t index; /* The log index at which the command was applied. */
+    /* The location of a transaction's response (state/txn.h) in observer->answers. */
     const struct buffer *answers;
     size_t answer_offset;
     size_t answer_bytes;
 };
-/* Valid as long as observer->answers is: inside the callback that gets the result. Empty without
- * one. */
+/* Returns a transaction's response, or an empty slice if there is none. It borrows from
+ * observer->answers, so use it only inside the callback that receives the result. */
 struct slice command_answer(const struct command_result *result);
 
-/* What a session was, for the log. Borrowed. */
+/* Describes an ended session for the log. All slices are borrowed. */
 struct command_session_end {
     struct slice name, node, keys, cause;
 };
 
-/* What the process, not the state, must do after an apply: TTL timers and log lines. */
+/* Callbacks for the side effects of a command outside the replicated state: TTL timers and log
+ * lines. */
 struct command_observer {
     void *context;
     void (*session_created)(void *context, const struct session *session);
     void (*session_ended)(void *context, const struct uuid *id, struct slice cause);
     void (*session_end_recorded)(const struct uuid *id,
-                                 const struct command_session_end *end_record); /* may be NULL */
-    /* Answers of transactions are appended here; NULL: nobody waits for them. */
+                                 const struct command_session_end *end_record); /* May be NULL. */
+    /* Receives the responses of transactions; NULL if no client is waiting for them. */
     struct buffer *answers;
 };
 
-/* Applies one command. A refused one leaves the transaction as it was, so that many can share one.
- * Returns 0 (with *result filled, a refusal included), or a store error: then
- * the whole transaction must be aborted and tried again later, nothing of it counts.
- * COMMAND_EUNKNOWN, with what is unknown in result->error: the bytes are not command_valid, so a
- * leader of a newer version took them, and whoever knows them did something with them. Neither a
- * refusal nor going on without them would leave the same state: this server must stop. `observer`
- * may be NULL. Observers are called for what this transaction did, so the caller must commit it, or
- * restart them, whatever it does then. */
+/* Applies one command. Returns 0 and fills in *result, even if the command is rejected. A rejected
+ * command leaves the state unchanged, so many commands can share a transaction. After a store
+ * error, the caller must abort the whole transaction and retry it later.
+ *
+ * Returns COMMAND_EUNKNOWN, with details in result->error, if the command is invalid. That means
+ * that a leader of a newer version accepted it. Rejecting or skipping it would make this server's
+ * state diverge, so the server must stop.
+ *
+ * `observer` may be NULL. Its callbacks run before the commit, so the caller must either commit the
+ * transaction or reset the observer's state. */
 int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct slice bytes,
                   const struct command_observer *observer, struct command_result *result);
 

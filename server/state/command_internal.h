@@ -1,18 +1,20 @@
 #ifndef SERVER_STATE_COMMAND_INTERNAL_H
 #define SERVER_STATE_COMMAND_INTERNAL_H
 
-/* Between the bytes of commands (command_record.c) and what they do (command.c). */
+/* The decoded form of a command, shared by the decoder (command_record.c) and the state machine
+ * (command.c). */
 
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
-/* A command taken apart; slices are borrowed from its bytes. */
+/* A decoded command. Its slices borrow from the encoded bytes. */
 struct command {
     enum command_type type;
     uint64_t now_ms;
-    bool attested; /* then `type` is that of the wrapped command, if there is one */
+    bool attested; /* Has evidence. `type` is then that of the wrapped command, if any. */
     struct journal_entry evidence;
-    enum catalog_member_status member_status; /* COMMAND_MEMBER, beside its registration */
+    /* For COMMAND_MEMBER, which also uses `registration`. */
+    enum catalog_member_status member_status;
     union {
         struct {
             enum command_kv_verb verb;
@@ -56,7 +58,7 @@ struct command {
     };
 };
 
-/* False: the bytes are no command. */
+/* Decodes a command. Returns false if the bytes are not a valid command. */
 bool command_decode(struct slice bytes, struct command *out);
 
 #endif

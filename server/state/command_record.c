@@ -1,4 +1,4 @@
-/* Commands as bytes: encoding, stamping, decoding. */
+/* Encoding, timestamping and decoding of commands. */
 
 #include <endian.h>
 
@@ -7,7 +7,7 @@
 #include "server/state/coordinate.h"
 
 enum {
-    COMMAND_STAMP_OFFSET = 2, /* after version and type */
+    COMMAND_STAMP_OFFSET = 2, /* After the version and type bytes. */
     COMMAND_HEADER_BYTES = COMMAND_STAMP_OFFSET + sizeof(uint64_t),
 };
 
@@ -17,7 +17,7 @@ static void encode_header(struct buffer *out, enum command_type type)
 {
     buffer_put_u8(out, COMMAND_VERSION);
     buffer_put_u8(out, (uint8_t)type);
-    buffer_put_u64(out, 0); /* command_stamp's place */
+    buffer_put_u64(out, 0); /* Filled in by command_stamp. */
 }
 
 static void put_uuid(struct buffer *out, const struct uuid *uuid)
@@ -141,7 +141,7 @@ void command_encode_attested(struct buffer *out, const struct journal_entry *evi
                              struct slice command)
 {
     encode_header(out, COMMAND_ATTESTED);
-    buffer_put_u64(out, 0); /* command_stamp_wall's place */
+    buffer_put_u64(out, 0); /* Filled in by command_stamp_wall. */
     buffer_put_string(out, command);
     journal_encode(out, evidence);
 }
@@ -183,7 +183,7 @@ bool command_replaces_state(struct slice command)
            reader_u8(&reader) == COMMAND_RESTORE_FINISH;
 }
 
-/* Whether any operation of a transaction can make the state larger. */
+/* Returns true if any operation of a transaction can make the state larger. */
 static bool txn_grows(struct slice ops)
 {
     struct reader it = reader_from(ops);
@@ -242,7 +242,7 @@ bool command_grows(struct slice command)
     case COMMAND_DEREGISTER:
     case COMMAND_REAP:
     case COMMAND_MEMBER:
-    case COMMAND_AUTOPILOT: /* One small record, and what may help to get out of trouble. */
+    case COMMAND_AUTOPILOT: /* One small record, which an operator may need to change to recover. */
     case COMMAND_CLUSTER_ID:
     case COMMAND_ATTESTED:
         break;
@@ -369,7 +369,7 @@ static bool decode_plain(struct slice bytes, struct command *out)
     }
     out->type = (enum command_type)type;
     const struct slice rest = slice_from(reader.at, (size_t)(reader.end - reader.at));
-    switch (type) { /* By the byte, not by the enum: what is unknown must fall out below. */
+    switch (type) { /* Switch on the raw byte, so that unknown types reach the final return. */
     case COMMAND_LEADER_START:
         return reader_done(&reader);
     case COMMAND_KV:

@@ -1,3 +1,5 @@
+/* Distance calculation, encoding and storage of network coordinates. */
+
 #include "server/state/coordinate.h"
 
 #include <assert.h>
@@ -8,7 +10,7 @@
 
 #define COORDINATE_INDEX_NAME SLICE_LITERAL("coordinates")
 
-/* --- numbers --- */
+/* --- arithmetic --- */
 
 bool coordinate_valid(const struct coordinate *coordinate)
 {
@@ -161,14 +163,14 @@ int coordinates_apply(struct store_txn *txn, uint64_t index, struct slice batch)
         struct catalog_key key;
         const bool decoded = coordinate_decode(record, &coordinate);
 
-        assert(decoded); /* coordinates_valid */
+        assert(decoded); /* Guaranteed by coordinates_valid. */
         int rc = catalog_node_get(txn, coordinate.node, &node);
         if (rc == STORE_ENOTFOUND) {
-            continue; /* The node went meanwhile, or never was. */
+            continue; /* The node has been removed or was never registered. */
         }
         if (rc == 0) {
             const bool valid = catalog_key_begin(&key, coordinate.node);
-            assert(valid); /* It was found. */
+            assert(valid); /* The lookup above succeeded with this name. */
             rc = store_put(txn, STORE_COORDINATE, catalog_key_slice(&key), record);
         }
         if (rc != 0) {

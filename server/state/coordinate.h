@@ -1,9 +1,9 @@
 #ifndef SERVER_STATE_COORDINATE_H
 #define SERVER_STATE_COORDINATE_H
 
-/* Network coordinates of nodes (Vivaldi's, as Consul has them): where a node lies in a space in
- * which distances are round-trip times. They are told by whoever measures, kept in the replicated
- * state, and used to sort answers (`near`). Pure, as catalog.h. */
+/* Vivaldi network coordinates of nodes, as in Consul. The distance between two coordinates
+ * estimates the round-trip time between the nodes. Agents measure and report their coordinates, the
+ * replicated state stores them, and the `near` parameter sorts responses by them. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -15,41 +15,51 @@
 
 enum {
     COORDINATE_DIMENSIONS = 8,
-    COORDINATE_BATCH_MAX = 128, /* updates that one command carries, as in Consul */
+    /* Maximum number of coordinate updates in one command, as in Consul. */
+    COORDINATE_BATCH_MAX = 128,
 };
 
 struct coordinate {
-    struct slice node; /* as registered; borrowed */
+    struct slice node; /* The node's name as registered; borrowed. */
     double vec[COORDINATE_DIMENSIONS];
     double error;
-    double adjustment; /* seconds, as height and the vector's unit */
+    double adjustment; /* In seconds, like `height` and `vec`. */
     double height;
 };
 
-/* Whether all of its numbers are finite. */
+/* Returns true if all components of the coordinate are finite. */
 bool coordinate_valid(const struct coordinate *coordinate);
-/* Estimated round-trip time in seconds. Source: Coordinate.DistanceTo of hashicorp/serf. */
+/* Returns the estimated round-trip time in seconds. Source: Coordinate.DistanceTo in
+ * hashicorp/serf. */
 double coordinate_distance(const struct coordinate *a, const struct coordinate *b);
 
+/* Appends the encoded coordinate to `out`. Sets out->failed if memory runs out. */
 void coordinate_encode(struct buffer *out, const struct coordinate *coordinate);
-/* False when the bytes are none. `out` borrows from them. */
+/* Decodes a coordinate. `out` borrows from `bytes`. Returns false if they are malformed or a
+ * component is not finite. */
 bool coordinate_decode(struct slice bytes, struct coordinate *out);
 
-/* STORE_ENOTFOUND when the node has none. Names compare without case. */
+/* Looks up a node's coordinate, ignoring the case of the name. `out` borrows from `txn`. Returns
+ * STORE_ENOTFOUND if the node has none. */
 int coordinate_get(struct store_txn *txn, struct slice node, struct coordinate *out);
-/* Index of the table as a whole, 0 if it never changed. */
+/* Gets the index of the coordinate table, or 0 if it has never changed. Returns 0 or a store
+ * error. */
 int coordinate_index(struct store_txn *txn, uint64_t *index);
 
-/* All, in order of node, as the scans of catalog.h. */
+/* Begins a scan of all coordinates in order of node name. On success, the caller must call
+ * catalog_scan_end. Returns 0 or a store error. */
 int coordinates_begin(struct catalog_scan *scan, struct store_txn *txn);
+/* Reads the next coordinate, which borrows from the transaction. Returns STORE_ENOTFOUND at the
+ * end. */
 int coordinates_next(struct catalog_scan *scan, struct coordinate *out);
 
-/* A batch: records as coordinate_encode makes them, each with its size before it (u32). True when
- * the bytes are such a batch, of at most COORDINATE_BATCH_MAX. */
+/* Returns true if `batch` consists of at most COORDINATE_BATCH_MAX valid records, each a u32 size
+ * followed by the output of coordinate_encode. */
 bool coordinates_valid(struct slice batch);
-/* Stores a valid batch; nodes that are not registered are passed over, as in Consul. */
+/* Stores a valid batch. As in Consul, it skips nodes that are not registered. Returns 0 or a store
+ * error. */
 int coordinates_apply(struct store_txn *txn, uint64_t index, struct slice batch);
-/* The node goes. A missing coordinate is no error. */
+/* Removes a node's coordinate, if it has one. Returns 0 or a store error. */
 int coordinate_remove(struct store_txn *txn, uint64_t index, struct slice node);
 
 #endif

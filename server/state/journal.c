@@ -1,5 +1,6 @@
-/* The journal's table. An entry's key is its id, big-endian. Ids follow the clock, so that a reader
- * finds a time without a scan, and a backup's entries fall into their places among ours. */
+/* Storage of the journal. An entry's key is its ID in big-endian order. IDs are derived from the
+ * time, so a reader can seek to a time without scanning, and entries restored from a backup sort
+ * correctly among the existing ones. */
 
 #include "server/state/journal.h"
 
@@ -8,13 +9,15 @@
 
 #define JOURNAL_LAST_ID SLICE_LITERAL("journal-id")
 #define JOURNAL_WEIGHT SLICE_LITERAL("journal-bytes")
-#define JOURNAL_LAST_MS (UINT64_C(1) << 43) /* Ids stay below 2^53, as readers of JSON need it. */
+/* Keeps IDs below 2^53, the limit for exact integers in many JSON parsers. */
+#define JOURNAL_LAST_MS (UINT64_C(1) << 43)
 
 enum {
     JOURNAL_IDS_PER_MS = 1000,
-    JOURNAL_RECORD_BYTES = 24, /* key, and what LMDB adds */
+    JOURNAL_RECORD_BYTES = 24, /* The size of the key plus LMDB's overhead. */
     JOURNAL_SMALL_BYTES = 512,
-    /* Old entries that go with each new one. A clock that leaps ahead wipes out no more. */
+    /* Each new entry deletes at most this many expired ones, so that a clock that jumps ahead
+     * cannot wipe the journal. */
     JOURNAL_AGED_PER_ENTRY = 2,
 };
 
@@ -63,7 +66,9 @@ const char *const journal_field_names[JOURNAL_FIELDS] = {
     "Detail", "Address", "Agent",       "Server", "Witnesses", "Accessor", "Token",
 };
 
-/* --- records: kind, cause, three numbers; then number, size and bytes of each text --- */
+/* --- records ---
+ * A record consists of the kind, the cause, the index and the two times. Each nonempty text follows
+ * as its field number, size and bytes. */
 
 struct slice journal_cut(struct slice text)
 {
@@ -127,14 +132,14 @@ bool journal_record_valid(struct slice key, struct slice value)
            entry.id <= 2 * JOURNAL_LAST_MS * JOURNAL_IDS_PER_MS;
 }
 
-/* Valid as long as `bytes`. */
+/* Returns the key for an entry ID. The result points into `*bytes`. */
 static struct slice record_key(uint64_t id, uint64_t *bytes)
 {
     *bytes = htobe64(id);
     return slice_from((const char *)bytes, sizeof(*bytes));
 }
 
-/* The first id behind `after` that an entry of this time can have. */
+/* Returns the lowest ID above `after` that an entry with this time can have. */
 static uint64_t record_id(uint64_t after, uint64_t time_ms)
 {
     const uint64_t id =
@@ -143,8 +148,9 @@ static uint64_t record_id(uint64_t after, uint64_t time_ms)
     return id > after ? id : after + (after < UINT64_MAX);
 }
 
-/* What a record may take of the store: LMDB leaves pages half empty, and gives a large record a
- * page of its own. The pages themselves cannot be counted, since they differ between servers. */
+/* Estimates the space that a record takes, allowing for half-empty LMDB pages and for large records
+ * that get their own page. The actual page count cannot be used, because it differs between
+ * servers. */
 static uint64_t record_weight(size_t bytes)
 {
     return (bytes + JOURNAL_RECORD_BYTES) * (bytes <= JOURNAL_SMALL_BYTES ? 2 : 4);
@@ -193,8 +199,9 @@ int journal_get(struct store_txn *txn, uint64_t id, struct journal_entry *out)
     return rc != STORE_OK || journal_record_decode(key, value, out) ? rc : STORE_ECORRUPT;
 }
 
-/* A name that was cut may have been one that a longer rule denies: only those see it who may save
- * a snapshot, which holds everything. */
+/* Returns true if the caller may read `name`. A truncated name might have matched a longer deny
+ * rule, so it is shown only to callers who may save a snapshot and can therefore read
+ * everything. */
 static bool redact_may(const struct caller *caller, enum caller_resource resource,
                        struct slice name)
 {
@@ -229,7 +236,8 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry)
 
 /* --- writing --- */
 
-/* Drops the oldest entries while the journal is too heavy, or they are too old at `now_ms`. */
+/* Drops the oldest entries while the journal is too large, or while they have expired at
+ * `now_ms`. */
 static int journal_trim(struct store_txn *txn, uint64_t now_ms, uint64_t *weight)
 {
     int rc = STORE_OK;
@@ -257,7 +265,7 @@ static int journal_trim(struct store_txn *txn, uint64_t now_ms, uint64_t *weight
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
-/* `id` 0: the next one. */
+/* Stores an entry under `id`, or under the next ID if `id` is 0. */
 static int journal_put(struct store_txn *txn, uint64_t id, const struct journal_entry *entry)
 {
     struct buffer record = {0};
@@ -291,6 +299,6 @@ int journal_merge(struct store_txn *txn, uint64_t index, struct slice key, struc
                        ? store_get(txn, STORE_JOURNAL, key, &value)
                        : STORE_ECORRUPT;
 
-    entry.index = index; /* Another cluster's index means nothing to those who wait here. */
+    entry.index = index; /* Another cluster's index is meaningless to blocking queries here. */
     return rc == STORE_ENOTFOUND ? journal_put(txn, entry.id, &entry) : rc;
 }

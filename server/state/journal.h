@@ -1,11 +1,13 @@
 #ifndef SERVER_STATE_JOURNAL_H
 #define SERVER_STATE_JOURNAL_H
 
-/* The journal: what became of sessions, locks, members and checks, and why
- * (docs/reference/journal.md). It is a table of the replicated state. Pure, as catalog.h.
+/* The journal records what happened to sessions, locks, members and checks, and why
+ * (docs/reference/journal.md). It is a table in the replicated state, so all functions here are
+ * deterministic.
  *
- * Only a command that comes with evidence (command_encode_attested) writes to it. The evidence
- * says what the state machine cannot know: the time, the sender, a session's last renewal. */
+ * Only commands that carry evidence (command_encode_attested) write to the journal. The evidence
+ * supplies facts that the state machine cannot know: the time, the sender, and a session's last
+ * renewal. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -15,15 +17,19 @@
 #include "kv/journal_hook.h"
 
 enum {
-    JOURNAL_BYTES_MAX = 16 * 1024 * 1024, /* of the journal in the store: the oldest entries go */
-    JOURNAL_DAYS_MAX = 30,                /* for which an entry of the journal is kept */
-    JOURNAL_TEXT_BYTES_MAX = 255,         /* of a name or an output in the journal: then cut */
-    JOURNAL_COMMAND_ENTRIES_MAX = 512,    /* that one write adds to the journal */
+    /* Maximum size of the journal in the store. Beyond it, the oldest entries are dropped. */
+    JOURNAL_BYTES_MAX = 16 * 1024 * 1024,
+    JOURNAL_DAYS_MAX = 30, /* Maximum age of a journal entry, in days. */
+    /* Maximum length of a name or check output in the journal. Longer texts are truncated. */
+    JOURNAL_TEXT_BYTES_MAX = 255,
+    /* Maximum number of entries that one write adds to the journal. */
+    JOURNAL_COMMAND_ENTRIES_MAX = 512,
 };
 
-/* Commands and the store carry the numbers of these three enums: new ones go to the end. */
+/* Commands and stored records contain the numbers of the next three enums, so add new values at the
+ * end. */
 enum journal_kind {
-    JOURNAL_EVIDENCE, /* no entry by itself */
+    JOURNAL_EVIDENCE, /* Evidence that is not an entry itself. */
     JOURNAL_SESSION_CREATED,
     JOURNAL_SESSION_ENDED,
     JOURNAL_LOCK_ACQUIRED,
@@ -38,7 +44,7 @@ enum journal_kind {
     JOURNAL_MEMBER_LEFT,
     JOURNAL_NODE_PAUSED,
     JOURNAL_AGENT_STOPPED,
-    /* These concern the cluster as a whole. */
+    /* The remaining kinds concern the cluster as a whole. */
     JOURNAL_LEADER_ELECTED,
     JOURNAL_LEADER_MISSED,
     JOURNAL_SERVER_UNREACHABLE,
@@ -77,7 +83,7 @@ enum journal_field {
     JOURNAL_CHECK,
     JOURNAL_STATUS,
     JOURNAL_DETAIL,
-    /* From here on an entry takes its fields from its command's evidence. */
+    /* The remaining fields are copied from the command's evidence. */
     JOURNAL_ADDRESS,
     JOURNAL_AGENT,
     JOURNAL_SERVER,
@@ -87,28 +93,33 @@ enum journal_field {
     JOURNAL_FIELDS
 };
 
-/* What the API calls them. */
+/* The names that the HTTP API uses for the kinds, causes and fields. */
 extern const char *const journal_kind_names[JOURNAL_KINDS];
 extern const char *const journal_cause_names[JOURNAL_CAUSES];
 extern const char *const journal_field_names[JOURNAL_FIELDS];
 
-/* Texts are borrowed, times are milliseconds since 1970. What does not apply is zero. */
+/* A journal entry. Texts are borrowed, and times are Unix times in milliseconds. Fields that do not
+ * apply are zero. */
 struct journal_entry {
-    uint64_t id; /* rises from entry to entry; the record's key, and not encoded with it */
+    uint64_t id; /* Increases with each entry. Stored in the record's key, not in its value. */
     enum journal_kind kind;
     enum journal_cause cause;
     uint64_t index;
     uint64_t time_ms;
-    uint64_t since_ms; /* the last renewal; the beginning of a silence, a pause or an outage */
+    uint64_t since_ms; /* The session's last renewal, or the start of a silence, pause or outage. */
     struct slice text[JOURNAL_FIELDS];
 };
 
-/* The part of a text that the journal keeps. */
+/* Returns `text` truncated to JOURNAL_TEXT_BYTES_MAX, as the journal stores it. */
 struct slice journal_cut(struct slice text);
+/* Appends the entry, without its ID, to `out`, and truncates long texts. Sets out->failed if memory
+ * runs out. */
 void journal_encode(struct buffer *out, const struct journal_entry *entry);
-/* False: the bytes are no entry. `out` borrows from them. */
+/* Decodes the output of journal_encode, and sets the ID to 0. `out` borrows from `bytes`. Returns
+ * false if they are malformed. */
 bool journal_decode(struct slice bytes, struct journal_entry *out);
 
+/* Returns true if entries of this kind concern the whole cluster rather than a node or session. */
 static inline bool journal_is_of_cluster(enum journal_kind kind)
 {
     return kind >= JOURNAL_LEADER_ELECTED;
@@ -116,7 +127,8 @@ static inline bool journal_is_of_cluster(enum journal_kind kind)
 
 /* --- reading --- */
 
-/* Entries before this time are too old. They go when new ones come, and readers skip them. */
+/* Returns the time before which entries have expired. Readers skip such entries, and they are
+ * deleted as new ones are added. */
 static inline uint64_t journal_horizon_ms(uint64_t now_ms)
 {
     const uint64_t age_ms = UINT64_C(24) * 3600 * 1000 * JOURNAL_DAYS_MAX;
@@ -124,60 +136,68 @@ static inline uint64_t journal_horizon_ms(uint64_t now_ms)
     return now_ms > age_ms ? now_ms - age_ms : 0;
 }
 
-/* A record of STORE_JOURNAL. False: it is none. */
+/* Decodes a STORE_JOURNAL record, including its ID. `out` borrows from `value`. Returns false if
+ * the record is malformed. */
 bool journal_record_decode(struct slice key, struct slice value, struct journal_entry *out);
-/* Where those begin that lie behind the id `after` and may be of `from_ms` or later. Valid as long
- * as `bytes`. */
+/* Returns the key at which to start scanning for entries with an ID above `after` and a time of
+ * `from_ms` or later. The result points into `*bytes`. */
 struct slice journal_key_behind(uint64_t after, uint64_t from_ms, uint64_t *bytes);
 
-/* Goes through the entries behind `after` that are of `from_ms` or later, oldest first. */
+/* An iterator over journal entries, oldest first. */
 struct journal_scan {
-    struct store_scan scan; /* for store_scan_end */
+    struct store_scan scan; /* Pass this to store_scan_end. */
     uint64_t from_ms;
 };
+/* Begins a scan of the entries with an ID above `after` and a time of `from_ms` or later. On
+ * success, the caller must call store_scan_end on scan->scan. Returns 0 or a store error. */
 int journal_scan_begin(struct journal_scan *scan, struct store_txn *txn, uint64_t after,
                        uint64_t from_ms);
-/* STORE_ENOTFOUND at the end. */
+/* Reads the next entry, which borrows from the transaction. Returns STORE_ENOTFOUND at the end. */
 int journal_scan_next(struct journal_scan *scan, struct journal_entry *out);
-/* STORE_ENOTFOUND when no entry has the id. */
+/* Looks up an entry by ID. `out` borrows from `txn`. Returns STORE_ENOTFOUND if there is none. */
 int journal_get(struct store_txn *txn, uint64_t id, struct journal_entry *out);
 
-/* False: the caller may not read what the entry is about. Else it empties the fields that need
- * rights which the caller lacks. */
+/* Clears the fields of `entry` that the caller may not read. Returns false if the caller may not
+ * see the entry at all. */
 bool journal_redact(const struct caller *caller, struct journal_entry *entry);
 
 /* --- writing --- */
 
-/* Collects the entries of one command. */
+/* Collects the journal entries of one command. */
 struct journal_recorder {
     struct journal_hook journal_hook;
-    struct journal_entry evidence; /* with index and time_ms; if it has a kind, the first entry */
-    bool compared;                 /* the command is a deletion with ?cas */
-    /* Private. */
+    /* Must include index and time_ms. If it has a kind, it also becomes the first entry. */
+    struct journal_entry evidence;
+    bool compared; /* The command is a delete with ?cas. */
+    /* The remaining fields are private. */
     struct buffer entries;
     size_t count;
-    struct uuid ending; /* the session that ends just now, */
-    struct slice check; /* by this check */
-    int error;          /* of the store */
+    struct uuid ending; /* The session that is being invalidated. */
+    struct slice check; /* The check that invalidates it, if any. */
+    int error;          /* A store error from a lookup, or 0. */
 };
 
-/* Makes it the transaction's witness. The caller has set the public members, and zeroed the rest.
- */
+/* Installs the recorder as the transaction's journal hook until journal_recorder_end. The caller
+ * must have set the public fields and zeroed the rest. */
 void journal_recorder_begin(struct journal_recorder *recorder, struct store_txn *txn);
-/* Stores the entries; unless the command `happened`, only the locks that were refused. Returns 0
- * or a store error. */
+/* Stores the collected entries, removes the hook and frees the recorder's memory. If `happened` is
+ * false, the command had no effect, and only refused locks are stored. Returns 0 or a store
+ * error. */
 int journal_recorder_end(struct journal_recorder *recorder, struct store_txn *txn, bool happened);
-/* The catalog tells of a check with a new status, and of an instance that is new, changed or gone.
- * No effect on a transaction without a witness. */
+/* Records that a check's status has changed. Does nothing if the transaction has no journal hook.
+ * Errors are reported by journal_recorder_end. */
 void journal_see_check(struct store_txn *txn, const struct catalog_check *check);
+/* Like journal_see_check, but records that a service instance was added, changed or removed. */
 void journal_see_service(struct store_txn *txn, enum journal_kind kind,
                          const struct catalog_service *service);
 
-/* Stores an entry under the next id, and drops old ones. Returns 0 or a store error. */
+/* Stores an entry under the next ID, and drops entries that exceed the age or size limit. Returns 0
+ * or a store error. */
 int journal_append(struct store_txn *txn, const struct journal_entry *entry);
-/* Whether a backup may bring this record of STORE_JOURNAL. */
+/* Returns true if a STORE_JOURNAL record from a backup is well-formed. */
 bool journal_record_valid(struct slice key, struct slice value);
-/* Adds such a record unless its id is taken: a restore forgets nothing. `index`: the restore's. */
+/* Adds a record from a backup unless its ID is already in use, so that a restore keeps the existing
+ * journal. `index` is the Raft index of the restore. Returns 0 or a store error. */
 int journal_merge(struct store_txn *txn, uint64_t index, struct slice key, struct slice value);
 
 #endif

@@ -1,5 +1,5 @@
-/* Turns what one command does into entries of the journal. The witness looks up each cause at the
- * moment when the state still shows it, and stores the entries when the command is over. */
+/* Turns the effects of one command into journal entries. The journal hook looks up each cause while
+ * the state still shows it, and the entries are stored when the command has finished. */
 
 #include <assert.h>
 
@@ -9,8 +9,8 @@
 #include "session/session.h"
 
 enum {
-    /* A session that polls for a lock is written down once in this time, unless so many other
-     * entries lie between. */
+    /* A session that polls for a lock gets one refusal entry per REPEAT_MS. The search for an
+     * earlier refusal covers at most REPEAT_ENTRIES entries. */
     REPEAT_MS = 5 * 60 * 1000,
     REPEAT_ENTRIES = 256,
 };
@@ -21,8 +21,8 @@ static struct journal_recorder *recorder_of(const struct store_txn *txn)
     return (struct journal_recorder *)(void *)txn->journal_hook;
 }
 
-/* A look-up that fails here alone must fail the command: else the servers' journals would differ.
- */
+/* Returns true if a lookup succeeded. A real error is saved and fails the command, because
+ * otherwise this server's journal would differ from the others. */
 static bool recorder_found(struct store_txn *txn, int rc)
 {
     if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
@@ -64,7 +64,7 @@ static void describe_check(struct journal_entry *entry, const struct catalog_che
     entry->text[JOURNAL_DETAIL] = check->output;
 }
 
-/* Why the session ends. */
+/* Fills in the reason why the session is ending. */
 static void describe_end(struct store_txn *txn, struct journal_entry *entry)
 {
     const struct journal_recorder *recorder = recorder_of(txn);
@@ -84,7 +84,8 @@ static void describe_end(struct store_txn *txn, struct journal_entry *entry)
     }
 }
 
-/* Consul's own agents do not tell their names: they are known by their addresses. */
+/* Returns true if the node `name` sent the command. Consul's own agents do not send their names, so
+ * they are recognized by address. */
 static bool sent_by_node(struct store_txn *txn, struct slice name)
 {
     const struct slice *sender = recorder_of(txn)->evidence.text;
@@ -97,8 +98,9 @@ static bool sent_by_node(struct store_txn *txn, struct slice name)
            slice_equal(node.address, sender[JOURNAL_ADDRESS]);
 }
 
-/* Patroni gives up its key "leader" by a deletion with ?cas. If it was asked to, the request stands
- * beside that under "failover", where a request that is done is "{}". */
+/* Determines why a locked key was deleted. Patroni gives up its "leader" key with a delete that
+ * uses ?cas. In a switchover, the sibling key "failover" holds the request. Patroni resets that key
+ * to "{}" once the request is complete. */
 static enum journal_cause deletion_cause(struct store_txn *txn, struct slice key, struct slice node)
 {
     const char *slash = memrchr(key.data, '/', key.size);
@@ -117,7 +119,7 @@ static enum journal_cause deletion_cause(struct store_txn *txn, struct slice key
                                                                         : JOURNAL_STEPPED_DOWN;
 }
 
-/* Whether the journal's last word on the key and the session is this very refusal. */
+/* Returns true if the most recent entry for this key and session is the same refusal. */
 static bool refusal_repeats(struct store_txn *txn, const struct journal_entry *refusal)
 {
     const uint64_t now_ms = recorder_of(txn)->evidence.time_ms;
@@ -195,7 +197,7 @@ static void recorder_on_event(struct store_txn *txn, enum journal_hook_event eve
 
 void journal_see_check(struct store_txn *txn, const struct catalog_check *check)
 {
-    /* The entry of a member says all that its serfHealth would. */
+    /* Skip the serfHealth check of a member command, whose own entry has the same information. */
     if (txn->journal_hook != NULL && recorder_of(txn)->evidence.kind == JOURNAL_EVIDENCE) {
         struct journal_entry entry = {.kind = JOURNAL_CHECK_CHANGED,
                                       .text[JOURNAL_NODE] = check->node};
@@ -249,7 +251,7 @@ int journal_recorder_end(struct journal_recorder *recorder, struct store_txn *tx
     while (rc == STORE_OK && !reader_done(&it)) {
         const bool decoded = journal_decode(reader_string(&it), &entry);
 
-        assert(decoded); /* Our own bytes. */
+        assert(decoded); /* recorder_add encoded these bytes. */
         entry.index = recorder->evidence.index;
         if (happened || entry.kind == JOURNAL_LOCK_REFUSED) {
             rc = journal_append(txn, &entry);

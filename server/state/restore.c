@@ -1,3 +1,5 @@
+/* Stages the records of a restore, verifies them, and replaces the state with them. */
+
 #include "server/state/restore.h"
 
 #include <assert.h>
@@ -10,12 +12,16 @@
 #include "server/state/journal.h"
 
 enum {
-    RESTORE_BATCH_BYTES = 1024 * 1024, /* read, then written: no scan may run while its table is */
+    /* Records are copied in batches of this size, because a write invalidates a scan of the same
+     * table. */
+    RESTORE_BATCH_BYTES = 1024 * 1024,
+    /* Maximum length of a KV key in a backup. */
     RESTORE_KEY_BYTES_MAX = 64 * 1024,
     RESTORE_SERVICE_INDEX_PREFIX_BYTES = sizeof("service.") - 1,
 };
 
-/* In the order in which they are sent, checked and replaced: what others point to comes first. */
+/* The tables in the order in which they are sent, checked and replaced. Within the KV store and
+ * within the catalog, a table comes before those that refer to it. */
 static const enum store_table restore_tables[] = {
     STORE_LOCK_DELAY, STORE_SESSION,    STORE_KV,  STORE_NODE,    STORE_SERVICE,
     STORE_CHECK,      STORE_COORDINATE, STORE_ACL, STORE_JOURNAL,
@@ -131,7 +137,7 @@ bool restore_record_valid(enum store_table table, struct slice key, struct slice
     }
 }
 
-/* --- pieces --- */
+/* --- chunks --- */
 
 void restore_record_put(struct buffer *out, enum store_table table, struct slice key,
                         struct slice value)
@@ -155,7 +161,7 @@ bool restore_record_put_named(struct buffer *out, enum store_table table, struct
     return valid;
 }
 
-/* Takes a staged key apart. */
+/* Splits a staged key into its table and the record's own key. */
 static bool staged_key_split(struct slice staged, enum store_table *table, struct slice *key)
 {
     if (staged.size < 1) {
@@ -200,18 +206,18 @@ void restore_sum_add(struct restore_sum *sum, enum store_table table, struct sli
 
     hash = hash_bytes(hash, slice_from(head, 1));
     hash = hash_bytes(hash, key);
-    hash = (hash ^ key.size) * 0x100000001b3ULL; /* Where the key ends counts. */
+    hash = (hash ^ key.size) * 0x100000001b3ULL; /* Include the boundary between key and value. */
     hash = hash_bytes(hash, value);
     sum->records++;
-    sum->hash += hash; /* A sum: it does not depend on the order. */
+    sum->hash += hash; /* Addition makes the result independent of the order. */
 }
 
-/* --- what is put aside --- */
+/* --- staging --- */
 
-/* Under the empty key: whose records these are. */
+/* Identifies the restore that owns the staged records. It is stored under the empty key. */
 struct restore_head {
     struct uuid id;
-    struct session_stamp stamp; /* of its last command */
+    struct session_stamp stamp; /* The time of the restore's last command. */
     bool done;
 };
 
@@ -251,7 +257,7 @@ static int head_put(struct store_txn *txn, const struct restore_head *head)
     return rc;
 }
 
-/* The head, if it is of this restore; RESTORE_EINVAL otherwise. */
+/* Reads the head record. Returns RESTORE_EINVAL if it is missing or belongs to another restore. */
 static int head_expect(struct store_txn *txn, const struct uuid *id, struct restore_head *out,
                        struct errmsg *err)
 {
@@ -297,7 +303,7 @@ int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct 
         const struct slice staged = reader_string(&reader);
         const struct slice value = reader_string(&reader);
 
-        assert(!reader.failed); /* restore_records_valid */
+        assert(!reader.failed); /* Guaranteed by restore_records_valid. */
         rc = store_put(txn, STORE_STAGED, staged, value);
     }
     return rc;
@@ -323,7 +329,7 @@ int restore_reap(struct store_txn *txn, struct session_stamp stamp)
         return rc == STORE_ENOTFOUND ? 0 : rc;
     }
     if (head.stamp.term != stamp.term) {
-        head.stamp = stamp; /* Another leader's clock: its time begins anew. */
+        head.stamp = stamp; /* The new leader has a different clock, so restart the timeout. */
         return head_put(txn, &head);
     }
     if (stamp.now_ms < head.stamp.now_ms || stamp.now_ms - head.stamp.now_ms < RESTORE_IDLE_MS) {
@@ -332,16 +338,16 @@ int restore_reap(struct store_txn *txn, struct session_stamp stamp)
     return store_table_clear(txn, STORE_STAGED);
 }
 
-/* --- walking a table that is written to meanwhile --- */
+/* --- iterating over a table while writing to it --- */
 
 struct restore_walk {
     struct store_txn *txn;
-    enum store_table table; /* that is walked */
+    enum store_table table; /* The table being iterated. */
     struct buffer prefix;
-    struct buffer from; /* where to go on */
+    struct buffer from; /* The key at which the next batch starts. */
     struct buffer batch;
     struct reader it;
-    bool last; /* no more batches */
+    bool last; /* The current batch is the last one. */
 };
 
 static void walk_begin(struct restore_walk *walk, struct store_txn *txn, enum store_table table,
@@ -380,7 +386,7 @@ static int walk_batch(struct restore_walk *walk)
         buffer_put_string(&walk->batch, value);
         buffer_clear(&walk->from);
         buffer_append_slice(&walk->from, key);
-        buffer_append_char(&walk->from, '\0'); /* The next key there can be. */
+        buffer_append_char(&walk->from, '\0'); /* This gives the next possible key. */
     }
     store_scan_end(&scan);
     walk->last = rc == STORE_ENOTFOUND;
@@ -391,7 +397,8 @@ static int walk_batch(struct restore_walk *walk)
     return walk->last ? STORE_OK : rc;
 }
 
-/* The next record, copied: valid until the next call. STORE_ENOTFOUND at the end. */
+/* Returns a copy of the next record, which is valid until the next call. Returns STORE_ENOTFOUND at
+ * the end. */
 static int walk_next(struct restore_walk *walk, struct slice *key, struct slice *value)
 {
     if (walk->batch.data == NULL || reader_done(&walk->it)) {
@@ -412,9 +419,9 @@ static int walk_next(struct restore_walk *walk, struct slice *key, struct slice 
     return STORE_OK;
 }
 
-/* --- checking --- */
+/* --- verification --- */
 
-/* Whether a record of that key was brought. */
+/* Returns 0 if a record with this key has been staged, and STORE_ENOTFOUND if not. */
 static int staged_has(struct store_txn *txn, enum store_table table, struct slice key)
 {
     struct buffer staged = {0};
@@ -437,7 +444,8 @@ static int staged_has_node(struct store_txn *txn, struct slice name)
                                          : STORE_ENOTFOUND;
 }
 
-/* Whether what the record points to was brought too; STORE_ENOTFOUND otherwise. */
+/* Returns 0 if the node, service or session that the record refers to has also been staged, and
+ * STORE_ENOTFOUND if not. */
 static int record_fits(struct store_txn *txn, enum store_table table, struct slice key,
                        struct slice value)
 {
@@ -477,8 +485,9 @@ static int record_fits(struct store_txn *txn, enum store_table table, struct sli
     }
 }
 
-/* Two nodes of one id would share what is derived from it, and the second could not go without it.
- * Noted among what is put aside, where no piece can put it. */
+/* Rejects a second node with the same ID. The two would share one STORE_NODE_ID record, and
+ * removing one would break the other. IDs seen so far are recorded in STORE_STAGED, under a table
+ * number that no chunk can contain. */
 static int node_id_claim(struct store_txn *txn, struct slice key, struct slice value,
                          struct errmsg *err)
 {
@@ -522,7 +531,7 @@ static int staged_check(struct store_txn *txn, const struct restore_sum *expecte
         struct slice key;
 
         if (staged.size == 0 || staged.data[0] == (char)STORE_NODE_ID) {
-            continue; /* the head; an id that was claimed */
+            continue; /* Skip the head record and the IDs recorded by node_id_claim. */
         }
         if (!staged_key_split(staged, &table, &key)) {
             rc = STORE_ECORRUPT;
@@ -551,7 +560,7 @@ static int staged_check(struct store_txn *txn, const struct restore_sum *expecte
     return STORE_OK;
 }
 
-/* --- taking over --- */
+/* --- importing from Consul --- */
 
 #define RESTORE_OFFSET_NAME SLICE_LITERAL("offset")
 
@@ -580,7 +589,8 @@ int restore_index_offset(struct store_txn *txn, uint64_t *offset)
     return store_index_get(txn, RESTORE_OFFSET_NAME, offset);
 }
 
-/* Moves `*index`, and all later ones, above the origin's. */
+/* Raises the index offset so that `*index`, and all later indexes, are above the last index of the
+ * imported state. */
 static int origin_apply(struct store_txn *txn, const struct restore_origin *origin, uint64_t *index)
 {
     const uint64_t leap = 1 + (origin->index > *index ? origin->index - *index : 0);
@@ -595,7 +605,8 @@ static int origin_apply(struct store_txn *txn, const struct restore_origin *orig
                : autopilot_set(txn, *index, AUTOPILOT_SET, 0, &origin->autopilot, &done);
 }
 
-/* The record as it is, but a check gets its service's name and tags, as in Consul's own restore. */
+/* Copies an imported record to `out` unchanged, except that a check gets its service's name and
+ * tags, as in Consul's own restore. */
 static bool record_adopt(struct store_txn *txn, enum store_table table, struct slice value,
                          struct buffer *out)
 {
@@ -621,8 +632,8 @@ static uint64_t at_most(uint64_t value, uint64_t limit)
     return value < limit ? value : limit;
 }
 
-/* The record as it is stored: what differs from what was there has changed now. False: no memory,
- * or no record. */
+/* Re-encodes a changed record into `out`, with `index` as its ModifyIndex. Returns false if the
+ * record is malformed or memory runs out. */
 static bool record_adapt(enum store_table table, struct slice key, struct slice value,
                          uint64_t index, struct buffer *out)
 {
@@ -678,7 +689,7 @@ static bool record_adapt(enum store_table table, struct slice key, struct slice 
         if (!lock_delay_valid(value)) {
             return false;
         }
-        buffer_put_u64(out, 0); /* Of no leader's term: it runs, and is restarted in full. */
+        buffer_put_u64(out, 0); /* Term 0 matches no leader, so the lock-delay restarts in full. */
         buffer_append_slice(out, slice_from(value.data + 8, value.size - 8));
         break;
     default:
@@ -688,7 +699,7 @@ static bool record_adapt(enum store_table table, struct slice key, struct slice 
     return !out->failed;
 }
 
-/* What can be found in other ways than by its key. */
+/* Writes the secondary index entries for a record. */
 static int record_derive(struct store_txn *txn, enum store_table table, struct slice key,
                          struct slice value, uint64_t index)
 {
@@ -727,7 +738,7 @@ static int record_derive(struct store_txn *txn, enum store_table table, struct s
     return rc;
 }
 
-/* Puts what was brought for one table. */
+/* Writes the staged records of one table into that table. */
 static int table_put(struct store_txn *txn, enum store_table table, uint64_t index, bool adopts)
 {
     const char prefix[1] = {(char)table};
@@ -763,7 +774,7 @@ static int table_put(struct store_txn *txn, enum store_table table, uint64_t ind
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
-/* Removes what was not brought. */
+/* Removes the table's records that are not part of the restore. */
 static int table_prune(struct store_txn *txn, enum store_table table, uint64_t index)
 {
     struct restore_walk walk;
@@ -779,7 +790,7 @@ static int table_prune(struct store_txn *txn, enum store_table table, uint64_t i
         if (rc == STORE_ENOTFOUND) {
             rc = store_delete(txn, table, key);
             if (rc == STORE_OK && table == STORE_KV) {
-                /* So that a listing's index does not go backwards by what it lost. */
+                /* Leave a tombstone, so that the index of a listing does not go backwards. */
                 rc = number.failed ? STORE_ENOMEM
                                    : store_put(txn, STORE_TOMBSTONE, key, buffer_slice(&number));
             }
@@ -793,7 +804,8 @@ static int table_prune(struct store_txn *txn, enum store_table table, uint64_t i
     return rc == STORE_ENOTFOUND ? STORE_OK : rc;
 }
 
-/* All tables have changed now; names that no service has any more are forgotten. */
+/* Advances the indexes of all tables, and removes the indexes of service names that no longer have
+ * instances. */
 static int indexes_settle(struct store_txn *txn, uint64_t index)
 {
     static const char *const always[] = {

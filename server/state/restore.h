@@ -1,15 +1,16 @@
 #ifndef SERVER_STATE_RESTORE_H
 #define SERVER_STATE_RESTORE_H
 
-/* Replacing the whole state by one from an archive, on all servers at the same entry of the log.
- * The records come in pieces, as commands, and are put aside (STORE_STAGED); one last command
- * checks that all have come and belong together, and only then puts them in the place of what is
- * there: in one transaction, so that every reader sees the old state or the new one.
+/* Replaces the whole state with the contents of a backup, at the same log entry on all servers.
  *
- * Indexes never go backwards: what differs from what was there counts as changed, and what is gone
- * as deleted, at the index of that last command; an index beyond it (of another cluster's log) is
- * brought down to it. What is derived (who holds which key, which names services have) is made
- * anew, never taken from an archive. Pure, as catalog.h. */
+ * The records arrive in chunks, as commands, and are staged in STORE_STAGED. A final command
+ * verifies that they are complete and consistent, and then replaces the state in one transaction.
+ * Every reader therefore sees either the old state or the new one.
+ *
+ * Indexes never go backwards. Records that differ from the old state count as modified, and missing
+ * ones as deleted, at the index of the final command. A higher index, from another cluster's log,
+ * is lowered to that index. Derived tables, such as the keys held by each session, are rebuilt
+ * rather than taken from the backup. All functions are deterministic. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -23,67 +24,78 @@
 #include "session/session.h"
 
 enum restore_error {
-    /* Store errors pass through unchanged. */
-    RESTORE_EINVAL = -211, /* the text is in the errmsg; the state has not changed */
+    /* Store errors are returned unchanged. */
+    /* The restore was rejected and the state is unchanged. The errmsg says why. */
+    RESTORE_EINVAL = -211,
 };
 
-/* A restore that nothing came for any more is forgotten after so long. */
+/* A restore that receives no command for this long is discarded. */
 enum { RESTORE_IDLE_MS = 10 * 60 * 1000 };
 
-/* Whether records of this table travel; the others are derived, or not part of a state. */
+/* Returns true if a restore transfers this table. The other tables are derived or are not
+ * restored. */
 bool restore_takes(enum store_table table);
-/* Whether the record is one, and lies where it belongs. Of a table that travels. */
+/* Returns true if the record is well-formed and its key matches its contents. `table` must satisfy
+ * restore_takes. */
 bool restore_record_valid(enum store_table table, struct slice key, struct slice value);
 
-/* A piece: for each record a string (the table's number as one byte, then the key) and a string
- * (the value). */
+/* Appends a record to a chunk, as two strings: the table number (one byte) followed by the key, and
+ * then the value. Sets out->failed if memory runs out. */
 void restore_record_put(struct buffer *out, enum store_table table, struct slice key,
                         struct slice value);
-/* The same for a record of the catalog; `id` is a service's or a check's. False: no record can have
- * such names. */
+/* Like restore_record_put, but builds a catalog key from the node name and `id`, which is a service
+ * ID, a check ID or empty. Returns false and appends nothing if a name is invalid. */
 bool restore_record_put_named(struct buffer *out, enum store_table table, struct slice node,
                               struct slice id, struct slice value);
-/* Whether the bytes are a piece. */
+/* Returns true if `records` is a well-formed chunk of valid records. */
 bool restore_records_valid(struct slice records);
 
-/* What all records together amount to, in the order of tables and keys. Zeroed to begin with. */
+/* The count and checksum of all records in a restore. Initialize it to zero. */
 struct restore_sum {
     uint64_t records;
     uint64_t hash;
 };
+/* Adds a record to the sum. The order of the records does not matter. */
 void restore_sum_add(struct restore_sum *sum, enum store_table table, struct slice key,
                      struct slice value);
 
-/* What comes with a state that is taken over from Consul. Its clients come along with their
- * indexes, so all records keep theirs, and new ones go on above `index`: from then on the state's
- * indexes are ahead of the log's. */
+/* Additional data for a state that is imported from Consul. Consul's clients still hold its
+ * indexes, so all records keep their indexes and new ones continue above `index`. From then on, the
+ * state's indexes are ahead of the log's. */
 struct restore_origin {
-    uint64_t index; /* 0: the state is one of our own */
+    uint64_t index; /* Consul's last index, or 0 for a Proconsul backup. */
     bool has_autopilot;
     struct autopilot_config autopilot;
 };
-#define RESTORE_INDEX_MAX (UINT64_C(1) << 53) /* so that JSON's readers can count on */
-/* Appends nothing for a state of our own. */
+/* Highest index that can be imported. JSON parsers that use doubles lose precision above it. */
+#define RESTORE_INDEX_MAX (UINT64_C(1) << 53)
+/* Appends the encoded origin to `out`, which is nothing for a Proconsul backup. Sets out->failed if
+ * memory runs out. */
 void restore_origin_encode(struct buffer *out, const struct restore_origin *origin);
-/* False: the bytes are none. */
+/* Decodes the output of restore_origin_encode. Returns false if it is malformed or the index is too
+ * high. */
 bool restore_origin_decode(struct slice bytes, struct restore_origin *out);
-/* By how much the state's indexes are ahead; 0: no state was ever taken over. Store errors pass. */
+/* Gets the amount by which the state's indexes are ahead of the log's. It is 0 unless a state was
+ * imported from Consul. Returns 0 or a store error. */
 int restore_index_offset(struct store_txn *txn, uint64_t *offset);
 
-/* Begins, and forgets what another restore has brought. Again with the same id: no effect. */
+/* Begins a restore and discards the records staged by any other one. Repeating the call with the
+ * same ID has no effect. Returns 0 or a store error. */
 int restore_begin(struct store_txn *txn, struct session_stamp stamp, const struct uuid *id);
-/* RESTORE_EINVAL: another restore has begun since. The same piece twice is as good as once. */
+/* Stages a chunk that restore_records_valid accepts. Adding a chunk twice is harmless. Returns
+ * RESTORE_EINVAL if this restore has timed out or another one has begun since. */
 int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct uuid *id,
                 struct slice records, struct errmsg *err);
-/* Takes as long as the states are large. RESTORE_EINVAL: something is missing, or the records do
- * not fit each other. Again after success: no effect, success. Notes no topics: whoever commits
- * wakes everybody. */
+/* Verifies the staged records and makes them the new state. This takes time proportional to the
+ * size of both states. Returns RESTORE_EINVAL if records are missing or inconsistent. Repeating a
+ * successful call succeeds and has no effect. It does not record individual changes, so the caller
+ * must wake all blocking queries after the commit. */
 int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                    const struct uuid *id, const struct restore_sum *sum,
                    const struct restore_origin *origin, struct errmsg *err);
-/* Forgets what was brought, if it is this restore's. */
+/* Discards the staged records if they belong to the restore `id`. Returns 0 or a store error. */
 int restore_abort(struct store_txn *txn, const struct uuid *id);
-/* Forgets a restore that nobody goes on with. */
+/* Discards a restore that has been idle for RESTORE_IDLE_MS. Returns 0 or a store error. */
 int restore_reap(struct store_txn *txn, struct session_stamp stamp);
 
 #endif

@@ -1,3 +1,5 @@
+/* Validates a request to create a session and turns it into a command. */
+
 #include "server/state/session_request.h"
 
 #include <inttypes.h>
@@ -6,6 +8,7 @@
 #include "server/state/command.h"
 
 #define NS_PER_MS 1000000LL
+/* Maximum session TTL: 24 hours, as in Consul. */
 #define SESSION_TTL_NS_MAX (86400LL * 1000000000LL)
 
 void session_request_settle_checks(struct session *session)
@@ -51,7 +54,7 @@ static int session_request_check_ttl(struct session *session, int64_t ttl_ns_min
                       high);
         return SESSION_REQUEST_ETTL;
     }
-    /* Rounded up, so that the session never ends early. */
+    /* Round up, so that the session never expires early. */
     session->ttl_ms = (uint64_t)((ns + NS_PER_MS - 1) / NS_PER_MS);
     return 0;
 }

@@ -1,8 +1,8 @@
 #ifndef SERVER_STATE_SESSION_REQUEST_H
 #define SERVER_STATE_SESSION_REQUEST_H
 
-/* What Consul's servers check before they create a session, in whatever encoding a client asks for
- * it. Pure. */
+/* The validation that Consul's servers perform before they create a session, whichever protocol the
+ * request arrived in. */
 
 #include <stdint.h>
 
@@ -11,19 +11,22 @@
 #include "session/session.h"
 
 enum session_request_error {
-    SESSION_REQUEST_EINVAL = -501, /* no node, an unknown behavior, or a TTL that is no duration */
-    SESSION_REQUEST_ETTL = -502,   /* the TTL is out of its range */
+    /* The node is missing, the behavior is unknown, or the TTL is not a duration. */
+    SESSION_REQUEST_EINVAL = -501,
+    SESSION_REQUEST_ETTL = -502, /* The TTL is out of range. */
 };
 
-/* A session names its checks in an old list, `checks`, or in a new one, `node_checks`. Decides
- * which of the two counts, as fixupEmptySessionChecks does in Consul's HTTP API. */
+/* Decides which of a session's two lists of checks applies, the legacy `checks` or `node_checks`,
+ * and updates them in place. Source: fixupEmptySessionChecks in Consul's HTTP API. */
 void session_request_settle_checks(struct session *session);
 
-/* Checks `session`, whose id the caller has drawn, sets its behavior and ttl_ms, and appends the
- * command that creates it. Borrows all arguments. `behavior` is the client's word, empty for the
- * default; `ttl_ns_min` the shortest TTL that the configuration allows. On an error `command` is as
- * it was, and Consul's text is appended to `fault`; the text quotes the client, so it may be long.
- * A failed allocation shows in command->failed. */
+/* Validates `session`, sets its behavior and ttl_ms, and appends the command that creates it to
+ * `command`. The caller must have generated the session's ID. `behavior` is the client's text, or
+ * empty for the default. `ttl_ns_min` is the configured minimum TTL. All arguments are borrowed.
+ *
+ * Returns 0 or a session_request_error. On error, `command` is unchanged and Consul's message is
+ * appended to `fault`; it quotes the client's input and may be long. Sets command->failed if memory
+ * runs out. */
 int session_request_encode(struct buffer *command, struct session *session, struct slice behavior,
                            int64_t ttl_ns_min, struct buffer *fault);
 

@@ -1,3 +1,5 @@
+/* Runs a transaction in two passes, first verifying and then executing its operations. */
+
 #include "server/state/txn_internal.h"
 
 #include <assert.h>
@@ -29,7 +31,7 @@ static int txn_op_run(struct txn_run_state *run, const struct txn_op *op)
     case TXN_CHECK:
         return txn_check_run(run, op);
     }
-    assert(false); /* Decoding lets no other kind through. */
+    assert(false); /* Decoding rejects any other kind. */
     return STORE_ECORRUPT;
 }
 
@@ -46,7 +48,7 @@ static int txn_run_pass(struct txn_run_state *run, struct slice ops,
             return rc;
         }
     }
-    assert(reader_done(&it)); /* They were checked. */
+    assert(reader_done(&it)); /* txn_decode has validated the operations. */
     return 0;
 }
 

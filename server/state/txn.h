@@ -1,8 +1,9 @@
 #ifndef SERVER_STATE_TXN_H
 #define SERVER_STATE_TXN_H
 
-/* Transactions: a list of operations on keys, nodes, services and checks that is applied as a whole
- * or not at all (Consul's /v1/txn). Pure; read-only lists run in read transactions too. */
+/* Transactions (Consul's /v1/txn): lists of operations on keys, nodes, services and checks that are
+ * applied atomically. The functions are deterministic. A read-only list can also run in a read
+ * transaction of the store. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -15,9 +16,11 @@
 #include "session/session.h"
 
 enum {
-    TXN_OPS_MAX = 64,         /* operations in a transaction */
-    TXN_TEXT_BYTES_MAX = 512, /* of a session id or an unknown verb, as the client spelled it */
-    TXN_ANSWER_BYTES_MAX = 64 * 1024 * 1024, /* what get-tree may gather */
+    TXN_OPS_MAX = 64, /* Maximum number of operations in a transaction. */
+    /* Maximum length of a session ID or unknown verb, as sent by the client. */
+    TXN_TEXT_BYTES_MAX = 512,
+    /* Maximum size of the results that get-tree may collect. */
+    TXN_ANSWER_BYTES_MAX = 64 * 1024 * 1024,
 };
 
 enum txn_kind { TXN_KV = 1, TXN_NODE, TXN_SERVICE, TXN_CHECK };
@@ -29,7 +32,7 @@ enum txn_verb {
     TXN_DELETE,
     TXN_DELETE_CAS,
     TXN_UNKNOWN,
-    /* Of keys alone: */
+    /* The remaining verbs apply only to keys. */
     TXN_LOCK,
     TXN_UNLOCK,
     TXN_GET_OR_EMPTY,
@@ -39,36 +42,45 @@ enum txn_verb {
     TXN_CHECK_NOT_EXISTS,
     TXN_DELETE_TREE,
 };
-/* TXN_UNKNOWN for what is no verb of that kind. Case counts. */
+/* Parses a verb, which is case-sensitive. Returns TXN_UNKNOWN if `text` is not a verb for this kind
+ * of operation. */
 enum txn_verb txn_verb_from(enum txn_kind kind, struct slice text);
+/* Returns true if the verb counts as a write. As in Consul, an unknown verb counts as a write
+ * except in KV operations. */
 bool txn_verb_writes(enum txn_kind kind, enum txn_verb verb);
 
-/* One operation; all slices are borrowed. */
+/* One operation. All slices are borrowed. */
 struct txn_op {
     enum txn_kind kind;
     enum txn_verb verb;
-    struct slice verb_text; /* TXN_UNKNOWN */
-    uint64_t index;         /* cas, delete-cas, check-index */
-    /* TXN_KV */
+    struct slice verb_text; /* The client's text, for TXN_UNKNOWN. */
+    uint64_t index;         /* For cas, delete-cas and check-index. */
+    /* Fields for TXN_KV. */
     struct slice key;
     struct slice value;
     uint64_t flags;
-    struct slice session;       /* text, as given */
-    struct slice session_fault; /* lock: why it can be no session's id, "" if it can */
-    /* The record of the kind; a service's and a check's node is in the record. */
+    struct slice session;       /* The session ID as the client sent it. */
+    struct slice session_fault; /* For lock: why the session ID is malformed, or empty. */
+    /* The record for each of the other kinds. A service or check record includes its node's
+     * name. */
     struct catalog_node node;
     struct catalog_service service;
     struct catalog_check check;
 };
 
-/* Encoding: txn_op_encode for each. Decoding: txn_decode checks everything (false: no list of
- * operations, or too many); then txn_op_next, which borrows from the bytes, cannot fail before the
- * end. It returns false at the end, and, with it->failed, for bytes that are no operation. */
+/* Appends one encoded operation to `out`. Sets out->failed if memory runs out. */
 void txn_op_encode(struct buffer *out, const struct txn_op *op);
+/* Validates and counts a list of encoded operations. Returns false if it is malformed or has more
+ * than TXN_OPS_MAX operations. */
 bool txn_decode(struct slice ops, uint32_t *count);
+/* Reads the next operation, which borrows from the encoded bytes. Returns false at the end. It also
+ * returns false, and sets it->failed, for malformed input, which cannot happen once txn_decode has
+ * accepted the list. */
 bool txn_op_next(struct reader *it, struct txn_op *op);
 
-/* What a transaction did: `ok`, then its results or its errors, in order of the operations. */
+/* A transaction's response consists of a u8 `ok`, followed by either results or errors, in the
+ * order of the operations. An error message is a sequence of parts, each of which is printed as it
+ * is or quoted like Go's %q. */
 enum txn_part { TXN_PART_PLAIN, TXN_PART_QUOTED };
 struct txn_result {
     enum txn_kind kind;
@@ -77,20 +89,26 @@ struct txn_result {
     struct catalog_service service;
     struct catalog_check check;
 };
-/* An answer is u8 ok, then results, or errors. */
+/* Reads the next result from a response, after its `ok` byte. `out` borrows from the response.
+ * Returns false at the end or on malformed input. */
 bool txn_result_next(struct reader *it, struct txn_result *out);
-/* An error is u32 operation, u8 parts, and parts: u8 txn_part, string. The text is the parts one
- * after the other, those marked in quotes as Go writes them. */
+/* Reads the header of the next error in a response: the position of the operation (u32) and the
+ * number of message parts (u8). Returns false at the end or on malformed input. */
 bool txn_error_next(struct reader *it, uint32_t *op, uint8_t *part_count);
+/* Reads one part of an error message: a u8 txn_part and a string. `*text` borrows from the
+ * response. Returns false on malformed input. */
 bool txn_error_part(struct reader *it, enum txn_part *part, struct slice *text);
 
-/* Runs the operations, each seeing what those before it did, and appends the answer to `answer`.
- * `*ok` is false when one was refused: then `answer` lists all that were, and the caller must undo
- * (store_savepoint_rollback). Ids and causes of ended sessions go to `ended` (catalog_ended_next).
- * `txn` is a write transaction if any operation writes; then index > 0. Store errors: abort.
- * Order as in Consul: first what can be seen without looking at other operations is checked for
- * all (a key is named, no lock-delay runs, ids are well-formed); only if nothing was wrong do they
- * run. */
+/* Runs the operations in order and appends the response to `answer`. Each operation sees the
+ * effects of the earlier ones. As in Consul, a first pass checks each operation on its own (key
+ * present, no lock-delay, well-formed IDs), and nothing runs unless all pass.
+ *
+ * If any operation is rejected, `*ok` is false, the response lists all errors, and the caller must
+ * undo the writes with store_savepoint_rollback. Invalidated sessions are appended to `ended` (see
+ * catalog_ended_next).
+ *
+ * If any operation writes, `txn` must be a write transaction and `index` must be positive. Returns
+ * 0 or a store error, after which the caller must abort the transaction. */
 int txn_run(struct store_txn *txn, uint64_t index, struct session_stamp stamp, struct slice ops,
             struct buffer *ended, struct buffer *answer, bool *ok);
 

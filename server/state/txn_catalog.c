@@ -1,9 +1,10 @@
-/* Operations on nodes, services and checks, with Consul 1.8's texts for what fails. */
+/* Transaction operations on nodes, services and checks, with the error messages of Consul 1.8. */
 
 #include "server/state/catalog_write.h"
 #include "server/state/txn_internal.h"
 
-/* The text without what the catalog's own endpoint says in front of it. */
+/* Strips the prefix that the catalog endpoint puts on an error message, because transactions report
+ * the message without it. */
 static const char *txn_register_fault(const char *text)
 {
     static const char *const prefixes[] = {
@@ -18,7 +19,7 @@ static const char *txn_register_fault(const char *text)
     return text;
 }
 
-/* *registered is false when it was refused. */
+/* Applies a registration. If it is rejected, records the error and sets *registered to false. */
 static int txn_register(struct txn_run_state *run, const struct catalog_registration *registration,
                         bool *registered)
 {
@@ -38,17 +39,17 @@ static int txn_deregister(struct txn_run_state *run, struct slice node, struct s
                                                check_id, run->ended);
 }
 
-/* The record that an operation is about. */
+/* The record that an operation refers to. */
 struct txn_target {
-    const char *kind;         /* as texts name it: "service " */
-    const char *verb_unknown; /* "unknown Service verb " */
+    const char *kind;         /* The kind as it appears in messages, such as "service ". */
+    const char *verb_unknown; /* For example, "unknown Service verb ". */
     struct slice id;
-    const struct slice *node; /* NULL: it is the node */
+    const struct slice *node; /* The record's node, or NULL if the record is itself a node. */
     bool found;
-    uint64_t modify_index; /* if found */
+    uint64_t modify_index; /* Valid if `found`. */
 };
 
-/* What an operation comes to, after its conditions were looked at. */
+/* The action to take once an operation's conditions have been evaluated. */
 enum txn_step { TXN_STEP_GET, TXN_STEP_SET, TXN_STEP_DELETE, TXN_STEP_REFUSED };
 
 static enum txn_step txn_refuse_step(struct txn_run_state *run, const struct txn_target *target,
@@ -77,7 +78,7 @@ static enum txn_step txn_decide(struct txn_run_state *run, const struct txn_op *
         return target->found ? TXN_STEP_GET : txn_refuse_step(run, target, "", " doesn't exist");
     case TXN_SET:
         return TXN_STEP_SET;
-    case TXN_CAS: /* Index 0: only if it is not there. */
+    case TXN_CAS: /* Index 0 requires that the record does not exist. */
         return (op->index == 0 ? !target->found : same_index)
                    ? TXN_STEP_SET
                    : txn_refuse_step(run, target, "failed to set ", ", index is stale");
@@ -86,7 +87,7 @@ static enum txn_step txn_decide(struct txn_run_state *run, const struct txn_op *
     case TXN_DELETE_CAS:
         return same_index ? TXN_STEP_DELETE
                           : txn_refuse_step(run, target, "failed to delete ", ", index is stale");
-    default: /* The verbs of keys do not decode here. */
+    default: /* An unknown verb; decoding rejects KV-only verbs for these kinds. */
         (void)TXN_REFUSE(run, {target->verb_unknown, op->verb_text});
         return TXN_STEP_REFUSED;
     }
@@ -231,7 +232,7 @@ int txn_service_run(struct txn_run_state *run, const struct txn_op *op)
     case TXN_STEP_SET:
         return txn_service_set(run, op, id);
     case TXN_STEP_DELETE:
-        /* Without an id, a deregistration would mean the node. */
+        /* A deregistration without an ID would remove the whole node. */
         return id.size == 0 ? 0 : txn_deregister(run, name, id, SLICE_EMPTY);
     case TXN_STEP_REFUSED:
         break;
@@ -239,8 +240,8 @@ int txn_service_run(struct txn_run_state *run, const struct txn_op *op)
     return 0;
 }
 
-/* Consul's words, which are not those of the catalog's endpoint. 0 also when refused: run->failed
- * and *fine tell. */
+/* Checks that a check can be written, with the error messages that Consul uses for transactions
+ * rather than for the catalog endpoint. A rejection returns 0 and sets *fine to false. */
 static int txn_check_set_allowed(struct txn_run_state *run, const struct txn_op *op,
                                  struct slice id, bool *fine)
 {
@@ -320,7 +321,7 @@ int txn_check_run(struct txn_run_state *run, const struct txn_op *op)
     case TXN_STEP_SET:
         return txn_check_set(run, op, id);
     case TXN_STEP_DELETE:
-        /* Without an id, a deregistration would mean the node. */
+        /* A deregistration without an ID would remove the whole node. */
         return id.size == 0 ? 0 : txn_deregister(run, name, SLICE_EMPTY, id);
     case TXN_STEP_REFUSED:
         break;

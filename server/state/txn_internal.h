@@ -1,12 +1,12 @@
 #ifndef SERVER_STATE_TXN_INTERNAL_H
 #define SERVER_STATE_TXN_INTERNAL_H
 
-/* What the files of a transaction share: txn.c dispatches, txn_kv.c and txn_catalog.c do the
- * operations, txn_record.c writes what they answer. */
+/* Declarations shared by the files that implement transactions. txn.c dispatches the operations,
+ * txn_kv.c and txn_catalog.c execute them, and txn_record.c encodes the response. */
 
 #include "server/state/txn.h"
 
-/* A transaction being run. */
+/* The state of a running transaction. */
 struct txn_run_state {
     struct store_txn *txn;
     uint64_t index;
@@ -14,19 +14,20 @@ struct txn_run_state {
     struct buffer *ended;
     struct buffer results;
     struct buffer errors;
-    uint32_t op; /* position of the current operation */
-    bool failed; /* an operation was refused */
+    uint32_t op; /* Position of the current operation. */
+    bool failed; /* An operation has been rejected. */
 };
 
-/* A piece of a refusal: a text, and a name in quotes behind it (TXN_NO_NAME: none). */
+/* Part of an error message: a text followed by a quoted name, or by nothing for TXN_NO_NAME. */
 struct txn_phrase {
     const char *text;
     struct slice quoted;
 };
 #define TXN_NO_NAME ((struct slice){NULL, 0})
 
-/* Refuse the current operation; what ran before it is undone by txn_run's caller. All return 0, as
- * an operation does that is over. */
+/* These functions record an error for the current operation. The caller of txn_run undoes the
+ * earlier operations. They always return 0, so that an operation can return their result
+ * directly. */
 int txn_refuse(struct txn_run_state *run, const struct txn_phrase *phrases, size_t count);
 int txn_refuse_slice(struct txn_run_state *run, struct slice text);
 int txn_refuse_text(struct txn_run_state *run, const char *text);
@@ -34,22 +35,24 @@ int txn_refuse_text(struct txn_run_state *run, const char *text);
     txn_refuse((run), (const struct txn_phrase[]){__VA_ARGS__},                                    \
                sizeof((const struct txn_phrase[]){__VA_ARGS__}) / sizeof(struct txn_phrase))
 
-/* Results of the current operation. Return 0: without memory run->results.failed is set. */
+/* These functions append a result for the current operation. They always return 0, and set
+ * run->results.failed if memory runs out. */
 int txn_result_put_entry(struct txn_run_state *run, const struct kv_entry *entry, bool with_value);
 int txn_result_put_node(struct txn_run_state *run, const struct catalog_node *node);
 int txn_result_put_service(struct txn_run_state *run, const struct catalog_service *service);
 int txn_result_put_check(struct txn_run_state *run, const struct catalog_check *check);
 
-/* A check behind its size, as operations, results and catalog_registration hold it. */
+/* Appends a check with a size prefix, the format used in operations, results and
+ * catalog_registration. */
 void txn_put_check(struct buffer *out, const struct catalog_check *check);
 
-/* What Consul looks at before it lets an operation into its log. All return 0, also when they
- * refuse, or a store error. */
+/* The checks that Consul makes before it appends an operation to its log. These functions return 0,
+ * even if they reject the operation, or a store error. */
 int txn_kv_verify(struct txn_run_state *run, const struct txn_op *op);
 int txn_node_verify(struct txn_run_state *run, const struct txn_op *op);
 int txn_service_verify(struct txn_run_state *run, const struct txn_op *op);
 
-/* The operations themselves: 0, also when they refuse, or a store error. */
+/* These functions execute an operation. They return 0, even if they reject it, or a store error. */
 int txn_kv_run(struct txn_run_state *run, const struct txn_op *op);
 int txn_node_run(struct txn_run_state *run, const struct txn_op *op);
 int txn_service_run(struct txn_run_state *run, const struct txn_op *op);

@@ -1,4 +1,4 @@
-/* Operations on keys, with Consul 1.8's texts for what fails. */
+/* Transaction operations on keys, with the error messages of Consul 1.8. */
 
 #include "server/state/txn_internal.h"
 
@@ -23,7 +23,7 @@ int txn_kv_verify(struct txn_run_state *run, const struct txn_op *op)
     return rc;
 }
 
-/* The entry as it is after a write, as a result: without its value. */
+/* Appends the entry that was just written, without its value, to the results. */
 static int txn_kv_written(struct txn_run_state *run, struct slice key)
 {
     struct kv_entry entry;

@@ -1,4 +1,4 @@
-/* How operations and answers of transactions are written and read. */
+/* Encoding and decoding of transaction operations and responses. */
 
 #include "server/state/txn_internal.h"
 
@@ -48,12 +48,12 @@ bool txn_verb_writes(enum txn_kind kind, enum txn_verb verb)
         }
     }
     assert(verb == TXN_UNKNOWN);
-    return kind != TXN_KV; /* As Consul sorts them. */
+    return kind != TXN_KV; /* This is how Consul classifies unknown verbs. */
 }
 
 /* --- operations --- */
 
-/* A record behind its size. */
+/* Appends `record` with a size prefix, and frees it. */
 static void txn_put_record(struct buffer *out, struct buffer *record)
 {
     out->failed = out->failed || record->failed;
@@ -165,7 +165,7 @@ bool txn_decode(struct slice ops, uint32_t *count)
     return reader_done(&it) && *count <= TXN_OPS_MAX;
 }
 
-/* --- refusals --- */
+/* --- errors --- */
 
 int txn_refuse(struct txn_run_state *run, const struct txn_phrase *phrases, size_t count)
 {

@@ -150,7 +150,7 @@ static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
     const int size = hello_agent_get(bytes, &hello);
 
     if (size < 0) {
-        log_write(LOG_WARN, LOG_MODULE, "refused a client agent: its hello is malformed");
+        log_write(LOG_WARN, LOG_MODULE, "rejected a client agent that sent a malformed handshake");
         return -MUX_BAD_HELLO;
     }
     if (size == 0) {
@@ -158,7 +158,8 @@ static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
     }
     if (!slice_equal_nocase(hello.datacenter, slice_from_text(agent->http->options.datacenter))) {
         log_write(LOG_WARN, LOG_MODULE,
-                  "refused a client agent of another datacenter: node=%.*s datacenter=%.*s",
+                  "rejected a client agent from another datacenter; check its datacenter setting: "
+                  "node=%.*s datacenter=%.*s",
                   (int)hello.node.size, hello.node.data, (int)hello.datacenter.size,
                   hello.datacenter.data);
         return -MUX_OTHER_DATACENTER;
@@ -190,7 +191,7 @@ static void agent_on_down(struct mux_conn *mux_conn, const char *reason)
     struct http_agent *agent = mux_conn_context(mux_conn);
 
     if (agent->node[0] != '\0') {
-        log_write(LOG_DEBUG, LOG_MODULE, "client agent has gone: node=%s reason=\"%s\"",
+        log_write(LOG_DEBUG, LOG_MODULE, "client agent disconnected: node=%s reason=\"%s\"",
                   agent->node, reason);
     }
     agent->mux_conn = NULL;
@@ -288,7 +289,8 @@ static void agents_on_timer(uv_timer_t *timer)
     replica_freshness(http->options.replica, &freshness);
     http->leaderless_s = freshness.known_leader ? 0 : http->leaderless_s + 1;
     if (http->leaderless_s == AGENTS_LEADERLESS_S && !LIST_EMPTY(&http->agents)) {
-        log_write(LOG_WARN, LOG_MODULE, "no leader: sending client agents to other servers");
+        log_write(LOG_WARN, LOG_MODULE,
+                  "no cluster leader, redirecting client agents to other servers");
         agents_dismiss(http);
     }
 }

@@ -74,8 +74,9 @@ static void file_on_read(uv_fs_t *read)
     if (conn == NULL) {
         http_file_free(file);
     } else if (got <= 0) {
-        log_write(LOG_ERROR, "agent.http", "cut a snapshot short, it cannot be read back: %s",
-                  got == 0 ? "its file has ended" : uv_strerror((int)got));
+        log_write(LOG_ERROR, "agent.http",
+                  "aborted a snapshot download, failed to read the temporary file: %s",
+                  got == 0 ? "unexpected end of file" : uv_strerror((int)got));
         http_conn_close(conn); /* The client has got less than Content-Length, and knows. */
     } else {
         file->offset += (uint64_t)got;

@@ -367,13 +367,14 @@ static void server_on_connection(struct stream_listener *listener, int status)
     if (status < 0) {
         /* Usually there are no descriptors left. libuv has closed the waiting connections, and goes
          * on accepting when descriptors are free. */
-        log_write(LOG_WARN, "agent.http", "Cannot accept a connection: %s", uv_strerror(status));
+        log_write(LOG_WARN, "agent.http", "failed to accept an HTTP connection: %s",
+                  uv_strerror(status));
         return;
     }
     struct http_conn *conn = http_conn_new(http);
 
     if (conn == NULL) {
-        log_write(LOG_WARN, "agent.http", "Cannot accept a connection: out of memory");
+        log_write(LOG_WARN, "agent.http", "failed to accept an HTTP connection: out of memory");
         stream_refuse(listener);
         return;
     }
@@ -382,7 +383,9 @@ static void server_on_connection(struct stream_listener *listener, int status)
         return;
     }
     if (conn_takes_reserve(conn)) {
-        log_write(LOG_WARN, "agent.http", "Cannot accept a connection: too many open files");
+        log_write(LOG_WARN, "agent.http",
+                  "rejected an HTTP connection: too many open files; raise the open file limit "
+                  "(LimitNOFILE or ulimit -n)");
         http_conn_close(conn);
         return;
     }
@@ -417,10 +420,12 @@ static int server_listen(struct http_server *http, const char *scheme, const cha
     int rc;
 
     if (http->listener_count == HTTP_LISTENERS_MAX) {
-        return errmsg_set(err, UV_EINVAL, "more than %d addresses for HTTP", HTTP_LISTENERS_MAX);
+        return errmsg_set(err, UV_EINVAL,
+                          "too many HTTP and HTTPS addresses: at most %d are supported",
+                          HTTP_LISTENERS_MAX);
     }
     if (stream_address(address, (uint16_t)port, &storage) != 0) {
-        return errmsg_set(err, UV_EINVAL, "HTTP address \"%s\" is no IP address", address);
+        return errmsg_set(err, UV_EINVAL, "HTTP address \"%s\" is not an IP address", address);
     }
     http->listener_count++;
     http->handles++;
@@ -433,7 +438,8 @@ static int server_listen(struct http_server *http, const char *scheme, const cha
                  : stream_listen(listener, http->loop, (const struct sockaddr *)&storage,
                                  LISTEN_BACKLOG);
     if (rc != 0) {
-        return errmsg_set(err, rc, "listen on %s port %d: %s", address, port, uv_strerror(rc));
+        return errmsg_set(err, rc, "cannot listen on %s port %d: %s", address, port,
+                          uv_strerror(rc));
     }
     return 0;
 }
@@ -454,7 +460,7 @@ static int server_listen_all(struct http_server *http, const char *scheme, const
             break;
         }
         if (size >= sizeof(address)) {
-            return errmsg_set(err, UV_EINVAL, "HTTP address \"%.80s\" is no IP address", at);
+            return errmsg_set(err, UV_EINVAL, "HTTP address \"%.80s\" is not an IP address", at);
         }
         memcpy(address, at, size);
         address[size] = '\0';
@@ -503,7 +509,7 @@ int http_server_new(const struct http_options *options, struct http_server **out
     struct http_server *http = calloc(1, sizeof(*http));
 
     if (http == NULL) {
-        return errmsg_set(err, UV_ENOMEM, "no memory for the HTTP server");
+        return errmsg_set(err, UV_ENOMEM, "failed to start the HTTP server: out of memory");
     }
     http->options = *options;
     http_routes_set(http, options->routes);

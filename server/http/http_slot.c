@@ -38,8 +38,8 @@ bool http_slot_reclaim(struct http_server *http, bool archives)
             continue;
         }
         log_write(LOG_WARN, "agent.http",
-                  "closed a connection: %s too slowly a snapshot that others wait for",
-                  archives ? "it sent" : "it took");
+                  "aborted a slow snapshot %s to serve another snapshot request",
+                  archives ? "upload" : "download");
         http_conn_close(conn); /* Frees the slot. */
         return true;
     }

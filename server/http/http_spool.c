@@ -143,8 +143,8 @@ static int spool_write(struct http_spool *spool)
     }
     if (rc == SNAPSHOT_OK && (end > spool->bytes_max || spool->announced > spool->bytes_max)) {
         rc = errmsg_set(&spool->err, SNAPSHOT_EFULL,
-                        "no space left for the snapshot: free disk space in %s (it may take a "
-                        "quarter of what is free, %" PRIu64 " bytes)",
+                        "no space left for the snapshot: free disk space in %s (an upload may use "
+                        "at most a quarter of the free space, currently %" PRIu64 " bytes)",
                         spool->folder, spool->bytes_max);
     }
     if (rc == SNAPSHOT_OK) {
@@ -168,7 +168,8 @@ static void spool_refuse(struct http_spool *spool)
 {
     struct http_conn *conn = spool->conn;
 
-    log_write(LOG_ERROR, "agent.http", "cannot take a snapshot in: %s", spool->err.text);
+    log_write(LOG_ERROR, "agent.http", "failed to receive a snapshot for restore: %s",
+              spool->err.text);
     http_conn_enter(conn);
     conn->state = HTTP_CONN_BUSY;
     conn->private.phase = HTTP_PHASE_HANDLER;

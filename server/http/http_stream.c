@@ -134,7 +134,9 @@ static void listing_fail(struct http_stream *stream, int rc)
     struct http_conn *conn = request->conn;
 
     if (stream->state == HTTP_STREAM_SEND) {
-        log_write(LOG_ERROR, "agent.http", "cut a listing short: %s", store_strerror(rc));
+        log_write(LOG_ERROR, "agent.http",
+                  "aborted a list response, failed to read from the state store: %s",
+                  store_strerror(rc));
         http_conn_close(conn); /* The client notices that the end is missing. */
         return;
     }
@@ -400,8 +402,9 @@ static void listing_index(struct http_stream *stream)
 
 static void listing_give_up(struct http_stream *stream)
 {
-    log_write(LOG_WARN, "agent.http",
-              "closed a connection: its client does not read the listing it asked for");
+    log_write(
+        LOG_WARN, "agent.http",
+        "closed an HTTP connection because the client reads a large list response too slowly");
     http_conn_close(stream->request->conn);
 }
 

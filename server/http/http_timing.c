@@ -51,7 +51,7 @@ static int timing_add(struct metrics *metrics, const struct http_request *reques
         *at = *at == '/' ? '.' : *at;
     }
     return metrics_add(metrics, METRIC_SAMPLE, name, "",
-                       "Milliseconds of requests of this endpoint");
+                       "Time to serve a request to this endpoint, in milliseconds");
 }
 
 static int timing_metric(const struct http_request *request)

@@ -1,17 +1,19 @@
 #ifndef SERVER_HTTP_HTTP_H
 #define SERVER_HTTP_HTTP_H
 
-/* The HTTP server: connections, requests, routing, answers, and what endpoints have in common:
- * parameters, consistency, blocking queries, writes through the log. The endpoints themselves are
- * in server/v1/. Everything runs on the loop.
+/* The HTTP server: connections, requests, routing and responses, and the logic that endpoints share
+ * (parameters, consistency modes, blocking queries and writes through Raft). The endpoints
+ * themselves are in server/v1/. All code runs on the event loop thread.
  *
- * A handler is called when the body of a request is complete. It answers at once or later, exactly
- * once, with one of http_reply_*, and does not touch the request after that.
+ * The server calls a handler once the request body is complete. The handler responds exactly once,
+ * immediately or later, with one of the http_reply functions. It must not use the request after
+ * that.
  *
- * When the client goes away before the answer, the request is cancelled: on_cancel is called if
- * set, and the request is freed when every outstanding call (http_read_start, http_write_start,
- * http_request_hold) has come back. A handler that waits for something of its own either sets
- * on_cancel, and forgets the request there, or answers nevertheless: then the answer is dropped. */
+ * If the client disconnects before the response, the server cancels the request and calls on_cancel
+ * if it is set. The request is freed once every pending operation (http_read_start,
+ * http_write_start, http_request_hold) has finished. A handler that waits for an event of its own
+ * has two choices. It can set on_cancel and drop its pointer to the request there, or it can
+ * respond as usual, in which case the response is discarded. */
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -49,426 +51,500 @@ enum http_method {
 };
 
 enum {
+    /* Maximum length of a request target (path and query). */
     HTTP_TARGET_BYTES_MAX = 64 * 1024,
+    /* Space allowed for header fields. The request line and the headers together may take this much
+     * plus HTTP_TARGET_BYTES_MAX. */
     HTTP_HEADERS_BYTES_MAX = 64 * 1024,
+    /* Maximum number of header fields in a request. */
     HTTP_HEADERS_COUNT_MAX = 256,
+    /* Maximum number of query parameters in a request. */
     HTTP_PARAMS_MAX = 64,
-    HTTP_WATCHES_MAX = 3,                      /* topics that one blocking query waits for */
-    HTTP_PIECE_BYTES = 256 * 1024,             /* of a listing, encoded in one go */
-    HTTP_ANSWER_BYTES_MAX = 256 * 1024 * 1024, /* largest answer: a listing above it is a 500 */
+    HTTP_WATCHES_MAX = 3, /* Maximum number of store topics that one blocking query can watch. */
+    /* Approximate number of bytes of a listing that are encoded in one step. */
+    HTTP_PIECE_BYTES = 256 * 1024,
+    /* Maximum size of a response that is built as a whole, such as a snapshot or a session list. */
+    HTTP_ANSWER_BYTES_MAX = 256 * 1024 * 1024,
 };
 
 typedef void (*http_handler)(struct http_request *request);
 
-/* Who asks caller_may for an endpoint. */
+/* Selects which code checks the ACL permissions (caller_may) for an endpoint. */
 enum http_judge {
-    /* The server, before the handler runs: read of the route's resource for GET, else write. The
-       name is request->rest; for RESOURCE_AGENT this agent's. */
+    /* The server checks before it calls the handler. GET needs read access to the route's resource,
+     * and other methods need write access. The resource name is request->rest, or this agent's node
+     * name for RESOURCE_AGENT. */
     HTTP_JUDGE_ROUTE,
-    /* The handler, for each name that it comes across; http_write_start does so for commands. The
-       server refuses tokens that nobody knows. */
+    /* The handler checks each name that it accesses; http_write_start does this for commands. The
+     * server only rejects unknown tokens. */
     HTTP_JUDGE_NAMES,
-    /* The handler, which sees unknown tokens, too. */
+    /* The handler does all checks, and is also called for unknown tokens. */
     HTTP_JUDGE_ALL,
 };
 
-/* One endpoint. `path` without wildcard matches exactly; ending in '/' it matches everything below,
- * and the rest (decoded) is request->rest. Longest match wins. */
+/* An endpoint. A `path` that ends in '/' matches every path with that prefix, and the decoded
+ * remainder becomes request->rest. Any other `path` must match exactly. The longest match wins. */
 struct http_route {
-    const char *path;  /* NULL: ends a table */
-    unsigned methods;  /* allowed ones; others are a 405 with Allow in Consul's order: see allow */
-    const char *allow; /* "OPTIONS,GET" */
-    enum caller_resource resource; /* what it reads or writes */
+    const char *path;  /* NULL marks the end of a route table. */
+    unsigned methods;  /* Bit mask of the allowed methods. Other methods get a 405. */
+    const char *allow; /* Value of the Allow header in Consul's order, for example "OPTIONS,GET". */
+    enum caller_resource resource; /* The ACL resource that the endpoint reads or writes. */
     enum http_judge judge;
     http_handler handler;
-    /* Whether something has this name. Consul redirects a path with an empty or a dot segment to
-     * the path without, and so nobody can ask for what was given such a name in a body
-     * ("http://host/"). Here that is served, and only names that nothing has are redirected. NULL:
-     * all are. */
+    /* Returns true if an object with this name exists. Consul redirects a path that has an empty or
+     * dot segment to the cleaned path, so an object with a name like "http://host/" can never be
+     * requested by name. Proconsul serves such a path if the object exists, and redirects it
+     * otherwise. If this member is NULL, such paths are always redirected. */
     bool (*exists)(const struct http_request *request, enum caller_resource resource,
                    struct slice name);
-    /* Runs before the body is read, so that a client whose request will be refused need not send
-     * one. False: it has answered. NULL: there is nothing to check. */
+    /* Optional check that runs before the body is read, so that a client need not send a body for a
+     * request that will be rejected. Returns false if it has sent a response. */
     bool (*check)(struct http_request *request);
-    /* The largest body. NULL: that of most endpoints, 1 MiB. */
+    /* Returns the maximum body size. If NULL, the default applies (1 MiB unless `spooled` is
+     * set). */
     uint64_t (*body_bytes_max)(const struct http_request *request);
-    const char *body_option; /* of Consul's, which sets that maximum; NULL: none does */
-    bool deletes_body;       /* DELETE has a body, too */
-    bool spooled; /* The body is too large for memory: it goes into a file (http_spool_take). */
-    /* Only for client agents, which come by the server port (http_server_serve_agents): others find
-     * nothing there. */
+    /* The Consul option that sets that maximum, named in the 413 response. May be NULL. */
+    const char *body_option;
+    bool deletes_body; /* DELETE requests to this endpoint have a body. */
+    /* The body may be too large for memory and is written to a file. See http_spool_take. */
+    bool spooled;
+    /* The endpoint is served only to client agents on the server port (http_server_serve_agents).
+     * Requests on the HTTP port get a 404. */
     bool agents_only;
-    /* On a client agent: handed on to a server as it is, and not looked at here. Nothing but `path`
-     * counts. See http_relay_routes. */
+    /* A client agent forwards the request to a server unchanged, and leaves method and ACL checks
+     * to that server. See http_relay_routes. */
     bool relayed;
 };
 
-/* For a client agent, the first of http_options.routes: whatever no other table has a longer path
- * for goes to the servers that http_options.upstream knows, and their answers come back unchanged.
- */
+/* The routes that a client agent lists first in http_options.routes. They forward every request
+ * that no other table matches with a longer path to a server, through http_options.upstream. The
+ * server's response is returned unchanged. */
 extern const struct http_route http_relay_routes[];
 
-/* What a reload of the configuration may change. */
+/* The limits that a configuration reload can change. */
 struct http_limits {
-    uint32_t client_conns_max; /* connections from one address; 0: any number */
-    struct rate requests;      /* all but those that this server answers by itself */
-    struct rate reads, writes; /* of these, each kind */
-    bool enforced;             /* false: what exceeds reads and writes is logged, and served */
+    uint32_t client_conns_max; /* Connections allowed per client address; 0 means no limit. */
+    struct rate requests; /* Rate limit for all requests except agent-local ones (http_is_local). */
+    struct rate reads, writes; /* Separate rate limits for reads and for writes. */
+    /* If false, requests that exceed `reads` or `writes` are logged but still served. */
+    bool enforced;
 };
 
-/* HTTPS. What follows the port may change at any time, and counts for new connections. */
+/* HTTPS settings. The members after `port` may change at any time, and changes apply to new
+ * connections. */
 struct http_tls {
     const char *addresses;
     int port;
-    struct tls_context *context; /* NULL: each handshake fails */
+    struct tls_context *context; /* If NULL, every handshake fails. */
     bool verify_incoming;
     uint32_t handshake_ms;
 };
 
-/* What the server borrows for as long as it lives; `addresses` and `response_headers` only for the
- * call of http_server_new. */
+/* Options for http_server_new. The server borrows all pointers for its lifetime, except `addresses`
+ * and `response_headers`, which it uses only during that call. */
 struct http_options {
     uv_loop_t *loop;
-    const char *addresses;      /* IP addresses to listen on, blanks between them */
-    int port;                   /* on each of them; 0: any free one; negative: does not listen */
-    const struct http_tls *tls; /* NULL: no HTTPS */
-    /* Tables of endpoints, NULL at the end. The first endpoint of the first table is found fastest:
-     * its path ends in '/', and no other endpoint lies below it. */
+    const char *addresses; /* Space-separated IP addresses to listen on. */
+    int port; /* Port for all addresses. 0 picks a free port, and a negative value disables HTTP. */
+    const struct http_tls *tls; /* NULL disables HTTPS. */
+    /* NULL-terminated array of route tables. The first route of the first table is looked up by a
+     * fast path. Its path must end in '/' and must not be a prefix of any other route. */
     const struct http_route *const *routes;
-    void *context;            /* the endpoints': request->context */
-    json_t *response_headers; /* an object, names with texts, for each answer; may be NULL */
-    const char *const *blocked_prefixes; /* of paths that are refused */
+    void *context; /* Passed to handlers as request->context. */
+    /* JSON object of header names and values to add to every response. May be NULL. */
+    json_t *response_headers;
+    const char *const *blocked_prefixes; /* Paths with one of these prefixes get a 403. */
     size_t blocked_count;
-    bool unprintable;               /* serves paths with unprintable characters, too */
-    const char *home;               /* where "/" leads; NULL: nowhere */
-    const char *datacenter;         /* the only one that can be asked for */
-    const char *spool_dir;          /* a folder for bodies that are too large for memory */
-    const char *node_name;          /* this agent's */
-    const struct acl_settings *acl; /* its tokens may change at any time */
-    const struct cidr_list
-        *writers; /* from where methods other than GET may come; NULL: anywhere */
+    bool unprintable;       /* Allow unprintable characters in paths. */
+    const char *home;       /* Target of the redirect from "/", or NULL for no redirect. */
+    const char *datacenter; /* The local datacenter. Requests for any other one fail. */
+    const char *spool_dir;  /* Directory for request bodies that are too large for memory. */
+    const char *node_name;  /* This agent's node name. */
+    const struct acl_settings *acl; /* ACL settings. The tokens in them may change at any time. */
+    /* Networks that may use methods other than GET, HEAD and OPTIONS. NULL allows all. */
+    const struct cidr_list *writers;
     struct http_limits limits;
-    struct upstream *upstream; /* of a client agent, for http_relay_routes; else NULL */
-    struct store *store;       /* which reads are answered from; with the two below it is NULL on a
-                                  client agent, whose own endpoints use none of them */
+    /* Connection to the servers, for http_relay_routes. NULL on a server. */
+    struct upstream *upstream;
+    /* The store that serves reads. `store`, `replica` and `watches` are NULL on a client agent,
+     * whose local endpoints do not need them. */
+    struct store *store;
     struct replica *replica;
     struct watch_table *watches;
-    struct metrics *metrics; /* NULL: nothing is counted */
+    struct metrics *metrics; /* NULL disables metrics. */
 };
 
-/* Listens on the addresses. */
+/* Creates a server and starts listening. Returns 0 and stores the server in `*out`, to be freed
+ * with http_server_free. Returns a negative libuv error code and fills `err` if an address is
+ * invalid or cannot be bound, or if memory runs out. */
 int http_server_new(const struct http_options *options, struct http_server **out,
                     struct errmsg *err);
-/* Serves the client agents that connect to the server port, too. Each of their requests comes with
- * the address of the agent's own client, and is answered like any other, but for the endpoints that
- * only an agent itself can answer. `port` must live until http_server_drain or _free. */
+/* Also serves the client agents that connect to the server port. Each forwarded request carries the
+ * address of the original client. It is handled like any other request, except that agent-local
+ * endpoints return 404. `port` is borrowed until http_server_drain. Cannot fail. */
 void http_server_serve_agents(struct http_server *http, struct port *port);
-/* Another protocol on the server port, whose calls are requests in other words: so they meet the
- * same rules, rights, limits and time-outs. `state` is one connection's or channel's, zeroed at
- * first. A function that returns false ends it. */
+/* A protocol adapter translates another protocol on the server port to HTTP and back. Its calls
+ * therefore get the same validation, ACL checks, limits and timeouts as HTTP requests. Each
+ * connection or channel has its own `state`, which starts zeroed. If a callback returns false, that
+ * connection or channel is closed. */
 struct http_adapter {
-    bool multiplexed; /* by yamux: each channel speaks it */
+    bool multiplexed; /* The connection uses yamux, and each channel carries the protocol. */
     size_t state_bytes;
-    /* Takes what has come, which is empty at its end, and appends what that says in HTTP. */
+    /* Translates received bytes and appends the resulting HTTP to `request`. `bytes` is empty at
+     * the end of the input. */
     bool (*hear)(void *context, void *state, struct slice bytes, struct buffer *request);
-    /* Takes the next bytes of the answer, and appends what is to be sent. */
+    /* Translates the next bytes of the HTTP response and appends the result to `reply`. */
     bool (*say)(void *context, void *state, struct slice answer, struct buffer *reply);
-    /* Frees what a reply has held, which is sent now; `all`: and the rest of the state. */
+    /* Frees the state of a response that has been sent. If `all` is true, the connection is closing
+     * and everything else that `state` owns must be freed as well. */
     void (*forget)(void *context, void *state, bool all);
 };
-/* For a port_take, after http_server_serve_agents. Dialect and context are borrowed until the loop
- * has ended. */
+/* Takes over a connection to the server port and serves it through `adapter`. Call it from a
+ * port_take callback, after http_server_serve_agents. `adapter` and `context` are borrowed until
+ * the loop has ended. If memory runs out, the connection is dropped. */
 void http_server_take(struct http_server *http, struct stream *stream,
                       const struct http_adapter *adapter, void *context);
-/* Whether the request is the translation of a call from one of Consul's agents. That has filled in
- * its defaults, and wants nil and empty lists back as it gave them. */
+/* Returns true if the request was translated from an RPC call of a Consul agent. Such an agent has
+ * already applied its defaults, and expects nil and empty lists to be returned as it sent them. */
 bool http_is_call(const struct http_request *request);
 
-/* The node of the agent that the request came by, valid until the answer. NULL: it came to this
- * server's own HTTP port. */
+/* Returns the node name of the agent that forwarded the request, or NULL if the request arrived on
+ * this agent's own HTTP port. The string is valid until the response is sent. */
 const char *http_agent_node(const struct http_request *request);
-/* The limits of all requests from now on. */
+/* Replaces the connection and rate limits with a copy of `limits`. */
 void http_server_limit(struct http_server *http, const struct http_limits *limits);
-/* Orderly stop, first half: closes the listeners and idle connections, ends blocking queries with
- * what they have; requests in flight go on. `done` is called when the last one is answered, at the
- * latest after `timeout_ms`. */
+/* Starts a graceful shutdown. Closes the listeners and idle connections, and completes blocking
+ * queries with their current result. Other requests in progress continue. Calls `done` when all of
+ * them have finished, or after `timeout_ms` at the latest. Call http_server_free afterwards. */
 void http_server_drain(struct http_server *http, uint64_t timeout_ms, void (*done)(void *context),
                        void *context);
+/* Closes all listeners and connections and cancels their requests. The memory is released later,
+ * once the event loop has closed the server's handles. Accepts NULL. */
 void http_server_free(struct http_server *http);
-/* Sets the gauges of its connections. */
+/* Updates the gauges for open connections and waiting blocking queries. */
 void http_server_metrics(struct http_server *http);
 
 struct http_param {
-    struct slice name; /* decoded */
+    struct slice name; /* Name and value are URL-decoded. */
     struct slice value;
-    bool has_value; /* "name=" or "name=value", not bare "name" */
+    bool has_value; /* True for "name=" and "name=value", false for a bare "name". */
 };
 
 struct http_request {
-    void *context; /* of struct http_options */
+    void *context; /* Copied from http_options.context. */
     struct http_conn *conn;
-    struct slice path;         /* decoded */
-    struct slice rest;         /* decoded, below a prefix route */
-    struct http_param *params; /* valid until the answer, like path and rest */
+    struct slice path;         /* The URL-decoded path. */
+    struct slice rest;         /* The part of `path` after the route's prefix. */
+    struct http_param *params; /* Valid until the response is sent, as are `path` and `rest`. */
     size_t param_count;
-    struct slice body; /* complete; de-chunked */
+    struct slice body; /* The complete body, with chunked encoding removed. */
     uint64_t content_length;
     enum http_method method;
     bool has_content_length;
     bool chunked;
-    bool pretty; /* ?pretty */
+    bool pretty; /* The query has ?pretty. */
     struct caller caller;
 
-    /* The handler's: freed with the request by on_free if set. */
+    /* The handler's own state. on_free, if set, is called to release it when the request ends. */
     void *state;
     void (*on_free)(struct http_request *request);
     void (*on_cancel)(struct http_request *request);
-    /* The handler's ?filter, and how it is freed with the request; NULL: there is none. */
+    /* The ?filter expression that the handler compiled, or NULL. filter_free releases it when the
+     * request ends. */
     struct filter *filter;
     void (*filter_free)(struct filter *filter);
-    /* The handler's: the id of what it makes, for its answer. */
+    /* Storage for the handler: the ID of the object that the request creates or refers to. */
     struct uuid id;
-    /* The handlers': lasts as long as the connection. */
+    /* Set by the session handler when it rejects a TTL. It stays set for later requests on the same
+     * connection. */
     bool session_ttl_refused;
-    /* The handler sets it when it waits for something to happen, maybe for long. Then a client that
-     * closes its side is taken to be gone; else it still gets the answer. */
+    /* The handler sets this flag while it waits for an event that may take a long time. A
+     * half-close by the client then cancels the request. Without the flag, the client still gets
+     * its response. */
     bool sleeps;
     bool cancelled;
 
-    struct http_request_private *private; /* of server/http */
+    struct http_request_private *private; /* For use in server/http/ only. */
 };
 
-/* The server stops: a handler must not begin to wait. */
+/* Returns true if the server is shutting down. A handler must not start a long wait then. */
 bool http_is_draining(const struct http_request *request);
 
-/* First parameter of that name (case-sensitive), NULL if there is none. */
+/* Returns the first query parameter with this name (case-sensitive), or NULL. The result is valid
+ * until the response is sent. */
 const struct http_param *http_param(const struct http_request *request, const char *name);
+/* Returns true if the query has this parameter, with or without a value. */
 bool http_has_param(const struct http_request *request, const char *name);
-/* Its value, empty if missing. */
+/* Returns the value of the first query parameter with this name, or an empty slice if there is
+ * none. The slice is valid until the response is sent. */
 struct slice http_param_value(const struct http_request *request, const char *name);
-/* A request header's value (name compared without case), empty if missing. Not after
- * http_read_start has called `run` for the second time: a waiting request keeps no headers and no
- * body. */
+/* Returns the value of a request header, or an empty slice if it is missing. The name is
+ * case-insensitive. The slice is borrowed from the connection. A blocking query frees its headers
+ * and body when it starts to wait, so they are not available to later calls of its `run`
+ * function. */
 struct slice http_header(const struct http_request *request, const char *name);
 
-/* All parameters as Go's Values.Encode writes them: sorted by name. */
+/* Appends all query parameters to `out`, sorted by name and escaped as by Go's
+ * url.Values.Encode. */
 void http_params_encode(struct buffer *out, const struct http_request *request);
-/* Go's url.QueryEscape. */
+/* Appends `text` to `out`, escaped as by Go's url.QueryEscape. */
 void http_query_escape(struct buffer *out, struct slice text);
-/* Go's URL.EscapedPath. */
+/* Appends `path` to `out`, escaped as by Go's URL.EscapedPath. */
 void http_path_escape(struct buffer *out, struct slice path);
-/* Go's strconv.ParseUint(text, 10, 64). On failure the error's text in `err`. */
+/* Parses a decimal number like Go's strconv.ParseUint(text, 10, 64). On failure, returns false and
+ * puts Go's error text in `err`. */
 bool http_parse_u64(struct slice text, uint64_t *out, struct errmsg *err);
 
-/* Keeps the request alive, even when cancelled, while something outside (a call of the replica,
- * say) has a pointer to it. http_request_release ends that. False: the request was cancelled, and
- * is freed now. */
+/* Keeps the request allocated, even if it is cancelled, while other code (such as a pending replica
+ * call) points to it. Each call must be paired with http_request_release. */
 void http_request_hold(struct http_request *request);
+/* Releases one hold. Returns true if the caller still has to respond. Returns false if the request
+ * was cancelled, in which case the caller must not use it again. */
 bool http_request_release(struct http_request *request);
-/* Brackets an answer that is given outside the handler, http_request_release included, so that the
- * connection's next request does not start below it. */
+/* Call this before responding from a callback outside the handler, and before http_request_release.
+ * Until the matching http_conn_leave, the connection is not freed and does not start its next
+ * request. Calls may nest. */
 void http_conn_enter(struct http_conn *conn);
+/* Ends a section that http_conn_enter began. The outermost call processes any pipelined requests
+ * and may free the connection. */
 void http_conn_leave(struct http_conn *conn);
 
-/* --- who asks --- */
+/* --- authorization --- */
 
-/* The token that the client sent, from where Consul looks for it, in its order. Empty: none. Valid
- * as long as http_header is. */
+/* Returns the token that the client sent, or an empty slice. Like Consul, it tries ?token,
+ * X-Consul-Token and "Authorization: Bearer", in that order. The slice has the same lifetime as a
+ * result of http_header. */
 struct slice http_token_sent(const struct http_request *request);
-/* The secret that counts: that one, else the default token's. Only with ACLs on. */
+/* Returns the token secret in effect, which is the one that the client sent or else the default
+ * token's. Returns an empty slice if ACLs are disabled or the secret is malformed. The slice is
+ * borrowed from the request. */
 struct slice http_token_secret(const struct http_request *request);
-/* Answers 403 with caller_refusal's text. */
+/* Responds with 403 and the text from caller_refusal. */
 void http_reply_denied(struct http_request *request);
-/* caller_may. False: it has answered. */
+/* Checks a permission with caller_may. If it is denied, responds with 403 and returns false. */
 bool http_may(struct http_request *request, enum caller_resource resource, struct slice name,
               enum caller_access access);
-/* For a request that has waited: brings request->caller up to date, and judges as route->judge
- * says. False: it has answered. http_read_start does so before each run. */
+/* Refreshes request->caller and repeats the ACL check that route->judge selects. Use it after a
+ * request has waited, because its token may have changed. If the check fails, sends an error
+ * response and returns false. http_read_start does this before each run. */
 bool http_judge_again(struct http_request *request);
 
-/* --- answers --- */
+/* --- responses --- */
 
-/* Adds a header to the answer that will be sent. `name` as it goes on the wire ("X-Consul-Index").
- * A value with CR or LF is left out. */
+/* Adds a header to the pending response. Both strings are copied, and `name` is sent exactly as
+ * spelled ("X-Consul-Index"). The header is omitted if `value` contains CR or LF, or if `name`
+ * contains CR, LF, a colon or a space. */
 void http_add_header(struct http_request *request, const char *name, const char *value);
-/* Answers with any body, which is copied. content_type NULL: none. */
+/* Responds with a copy of `body`. A NULL `content_type` omits that header. All http_reply functions
+ * end the request, and close the connection if memory runs out. */
 void http_reply(struct http_request *request, int status, const char *content_type,
                 struct slice body);
-/* 200 application/json. `json` is compact; with ?pretty it is indented here by four spaces and gets
- * its newline. */
+/* Responds with 200 and a copy of `json`, which must be compact JSON. With ?pretty, it is indented
+ * by four spaces and ends in a newline. */
 void http_reply_json(struct http_request *request, struct slice json);
-/* text/plain; charset=utf-8 */
+/* Responds with a copy of `text` as "text/plain; charset=utf-8". */
 void http_reply_text(struct http_request *request, int status, struct slice text);
+/* Responds with a plain-text body that is formatted as by printf. */
 void http_reply_error(struct http_request *request, int status, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
-/* An empty body and no Content-Type, as agent writes have it. */
+/* Responds with an empty body and no Content-Type, as Consul does for writes under /v1/agent/. */
 void http_reply_empty(struct http_request *request, int status);
 
-/* Consul's headers on the answer of a read. */
+/* The X-Consul headers of a read response. */
 struct http_meta {
     bool index;
     uint64_t index_value;
-    bool leader; /* known_leader and last_contact_ms without an index */
+    bool leader; /* Send `known_leader` and `last_contact_ms` even if `index` is false. */
     bool known_leader;
     uint64_t last_contact_ms;
-    const char *effective; /* NULL: no header */
+    const char *effective; /* Value of X-Consul-Effective-Consistency, or NULL to omit it. */
 };
-/* Answers with everything; `meta` may be NULL, `body` is taken over if it is large. */
+/* Responds with `body` and the headers in `meta`, which may be NULL. A large body is moved out of
+ * the buffer instead of being copied. In either case the caller still deinitializes the buffer. */
 void http_reply_buffer(struct http_request *request, int status, const char *content_type,
                        const struct http_meta *meta, struct buffer *body);
-/* 500 with the three headers that Consul puts on errors of some endpoints when `flags`, of
- * http_read_flags, say so. */
+/* Responds with 500 and `text`. If `flags` (enum http_read_flags) has HTTP_READ_ERROR_HEADERS, adds
+ * the index and leader headers that Consul sends with errors of some endpoints. */
 void http_reply_failure(struct http_request *request, unsigned flags, const char *text);
 
 /* --- JSON bodies --- */
 
-/* Parses the body (text after the first value is ignored). On failure answers 400 `<prefix>:
- * <reason>` and returns NULL. */
+/* Parses the first JSON value in the body and ignores any text after it. The caller releases the
+ * result with json_decref. On failure, responds with 400 and "<error_prefix>: <reason>" (or with
+ * 500 if memory runs out) and returns NULL. */
 json_t *http_body_json(struct http_request *request, const char *error_prefix);
 
 /* --- reads --- */
 
-/* What a read found. `run` of the http_read_spec fills it, within a read transaction, when the
- * local store is fresh enough; for a blocking query again after each change. */
+/* The result of a read. http_read_spec.run fills it inside a read transaction, once the local store
+ * is fresh enough. For a blocking query, `run` is called again after each change. */
 struct http_read_result {
-    struct buffer body;       /* the answer; cleared before each run */
-    int status;               /* 200, 404 (no body sent), or an error */
-    const char *content_type; /* "application/json" by default */
-    uint64_t index;           /* X-Consul-Index; 0 is reported as 1 */
-    bool error;               /* body is error text: text/plain */
+    struct buffer body;       /* The response body. It is cleared before each run. */
+    int status;               /* 200, 404 (the body is not sent) or an error status. */
+    const char *content_type; /* Defaults to "application/json". */
+    uint64_t index;           /* Value of X-Consul-Index. 0 is sent as 1. */
+    bool error;               /* `body` is an error message and is sent as text/plain. */
 };
 
-/* A listing that is read piece by piece, since it may be long. It starts zeroed but for `out`;
- * http_piece_deinit frees what it owns. */
+/* The progress of a listing that may be long and is therefore read in chunks. All members except
+ * `out` start zeroed. Free it with http_piece_deinit. */
 struct http_piece {
-    struct buffer *out; /* appended to; NULL: only the index is wanted */
-    struct buffer last; /* the last key that was read */
-    struct buffer name; /* the last name that was listed */
-    bool begun;         /* something was read or listed */
-    bool done;          /* everything was read */
-    bool missing;       /* with done: there is nothing to list, a 404 */
-    bool listed;        /* everything was listed, but the index covers more, which is still read */
-    bool indexed;       /* later pieces need not look for the index: it is known, or not wanted */
-    uint64_t index;     /* of what was read so far */
-    void *state;        /* what the handler keeps from piece to piece; on_free frees it */
+    struct buffer *out; /* Receives the output. NULL if only the index is needed. */
+    struct buffer last; /* The last key that was read. */
+    struct buffer name; /* The last name that was listed. */
+    bool begun;         /* At least one entry has been read or listed. */
+    bool done;          /* The read is complete. */
+    /* Set together with `done` if there is nothing to list. The status is then 404. */
+    bool missing;
+    bool listed;  /* All entries have been listed, but more must be read to compute the index. */
+    bool indexed; /* Later chunks need not compute the index, because it is known or not needed. */
+    uint64_t index; /* The index of the data that has been read so far. */
+    void *state;    /* State that the handler keeps between chunks. on_free releases it. */
     void (*on_free)(void *state);
 };
+/* Frees everything that `piece` owns, which excludes `out`, and zeroes it. */
 void http_piece_deinit(struct http_piece *piece);
 
 enum http_read_flags {
-    HTTP_READ_INDEX_HEADERS =
-        1 << 0,                   /* X-Consul-Index, -Knownleader, -Lastcontact on 200 and 404 */
-    HTTP_READ_EFFECTIVE = 1 << 1, /* X-Consul-Effective-Consistency (catalog, health) */
-    HTTP_READ_ERROR_HEADERS = 1 << 2,  /* index 1, Knownleader false, Lastcontact 0 on its 500s */
-    HTTP_READ_CACHEABLE = 1 << 4,      /* X-Cache with ?cached */
-    HTTP_READ_LEADER_HEADERS = 1 << 3, /* X-Consul-Knownleader and -Lastcontact alone */
-    HTTP_READ_BARE_404 = 1 << 5,       /* a 404 has none of them, unless gzip is asked for */
+    /* Send X-Consul-Index, X-Consul-Knownleader and X-Consul-Lastcontact with 200 and 404. */
+    HTTP_READ_INDEX_HEADERS = 1 << 0,
+    /* Send X-Consul-Effective-Consistency (catalog and health endpoints). */
+    HTTP_READ_EFFECTIVE = 1 << 1,
+    /* Send index 1, Knownleader false and Lastcontact 0 with a 500. */
+    HTTP_READ_ERROR_HEADERS = 1 << 2,
+    HTTP_READ_CACHEABLE = 1 << 4, /* Send X-Cache if the query has ?cached. */
+    /* Send X-Consul-Knownleader and X-Consul-Lastcontact without an index. */
+    HTTP_READ_LEADER_HEADERS = 1 << 3,
+    /* Omit the index headers from a 404, unless the client accepts gzip. */
+    HTTP_READ_BARE_404 = 1 << 5,
 };
 
 struct http_read_spec {
     unsigned flags;
-    /* What to wait for with ?index. Several topics may be watched: HTTP_WATCHES_MAX. */
+    /* The keys or key prefixes whose changes wake a blocking query (?index). */
     struct {
-        struct slice key; /* borrowed from the request */
+        struct slice key; /* Borrowed from the request. */
         enum store_topic topic;
         bool prefix;
     } watches[HTTP_WATCHES_MAX];
     size_t watch_count;
-    /* Instead of `run`, for listings: reads on where the last piece ended, for a bounded time, all
-     * from one snapshot. */
+    /* Replaces `run` for listings. Each call reads a bounded chunk, starting where the previous
+     * call stopped. All chunks come from the same store snapshot. */
     int (*piece)(struct http_request *request, struct store_txn *txn, struct http_piece *piece);
-    /* Fills `result`. A store error is answered with a 500, CALLER_EDENIED with a 403. */
+    /* Fills `result`. Returning a store error causes a 500, and returning CALLER_EDENIED a 403. */
     int (*run)(struct http_request *request, struct store_txn *txn,
                struct http_read_result *result);
 };
 
-/* Parses the common parameters (index, wait, stale, consistent, cached, max_stale, dc,
- * Cache-Control) with Consul's errors, waits until the store is as fresh as asked, runs, blocks as
- * asked, answers. `spec` is copied. */
+/* Serves a read request and sends its response. It parses the common parameters (index, wait,
+ * stale, consistent, cached, max_stale, dc and Cache-Control) and reports errors in them as Consul
+ * does. It then waits until the store satisfies the consistency mode, runs `spec`, and blocks if
+ * the client asked for that. `spec` is copied. */
 void http_read_start(struct http_request *request, const struct http_read_spec *spec);
 
-/* The checks alone, for handlers that must look at their own parameters between: each is false when
- * it has answered (bad parameter, other datacenter). */
-/* Consistency, Cache-Control, wait and index, in Consul's order. */
+/* The next functions run single checks of http_read_start, for handlers that validate their own
+ * parameters in between. Each sends an error response and returns false if its check fails. */
+/* Parses the consistency mode, Cache-Control, ?wait and ?index, in Consul's order. Responds with
+ * 400 and returns false if one of them is invalid. */
 bool http_parse_common(struct http_request *request);
-bool http_parse_freshness(struct http_request *request); /* consistency and Cache-Control alone */
-bool http_parse_wait(struct http_request *request);      /* wait and index alone */
+/* Like http_parse_common, but parses only the consistency mode and Cache-Control. */
+bool http_parse_freshness(struct http_request *request);
+/* Like http_parse_common, but parses only ?wait and ?index. */
+bool http_parse_wait(struct http_request *request);
+/* Responds with 500 and returns false if ?dc or ?datacenter names another datacenter. `flags` is
+ * passed to http_reply_failure. */
 bool http_check_datacenter(struct http_request *request, unsigned flags);
-/* http_parse_common, then http_check_datacenter. */
+/* Calls http_parse_common and then http_check_datacenter. Returns false if either has responded. */
 bool http_check_common(struct http_request *request, unsigned flags);
-/* The same for an endpoint whose path ends in a name: without one, a 400 `missing`. */
+/* Like http_check_common, for an endpoint whose path ends in a name. If the name is empty, responds
+ * with 400 and the text `missing`, and returns false. */
 bool http_check_named(struct http_request *request, unsigned flags, const char *missing);
 
-/* What a handler that waits by itself needs, after http_parse_wait: the index that the client has,
- * 0 if it does not wait, and how long it waits: up to a sixteenth longer than it asked for, so that
- * clients which came together do not all come back together. */
+/* Returns the value of ?index, or 0 if the request is not a blocking query. It is meant for
+ * handlers that implement their own waiting. Call http_parse_wait first. */
 uint64_t http_wait_index(const struct http_request *request);
+/* Returns how many milliseconds a blocking query should wait. This is ?wait plus random jitter of
+ * up to one sixteenth, so that clients that started together do not all return together. Call
+ * http_parse_wait first. */
 uint64_t http_wait_ms(struct http_request *request);
-/* Whether a read whose result has this index goes on waiting. */
+/* Returns true if a read whose result has this index must keep waiting instead of responding. */
 bool http_read_blocks(const struct http_request *request, uint64_t index);
-/* What the headers of the read's answer will say. */
+/* Returns the X-Consul headers for the response to a read with this result. */
 struct http_meta http_read_meta(const struct http_request *request,
                                 const struct http_read_result *result,
                                 const struct replica_freshness *freshness);
-/* Adds X-Cache, for a request with ?cached. */
+/* Adds the X-Cache header, and Age on a hit. Call it for requests with ?cached. */
 void http_read_cache_header(struct http_request *request);
 
 /* --- writes --- */
 
-/* An empty buffer to encode a command in; valid until the handler returns. */
+/* Returns an empty buffer for encoding a command. The server owns the buffer, and the handler may
+ * use it until it returns. */
 struct buffer *http_command(struct http_request *request);
-/* Who has sent the request, as evidence for the journal. It borrows from the request, and from the
- * server until the next call. */
+/* Returns a journal entry that identifies the sender of the request by address, agent and token
+ * accessor. Its texts are borrowed, and are valid until the next call or the end of the request. */
 struct journal_entry http_evidence(const struct http_request *request);
-/* command_authorize for the request's caller. False: it has answered. */
+/* Checks with command_authorize that the caller may run `command`. If not, responds with 403 (or
+ * with 500 if the check itself fails) and returns false. */
 bool http_write_authorize(struct http_request *request, struct slice command);
-/* Vets and proposes the command; `done` is called on the loop with the result, or not at all: a
- * failure (no leader, refused) has been answered with Consul's 500 by then. NULL `done` answers
- * `true` or `false` from result->ok. */
+/* Authorizes `command` and proposes a copy of it to Raft. On success, calls `done` on the event
+ * loop, and `done` must respond. If `done` is NULL, the response is `true` or `false` according to
+ * result->ok.
+ *
+ * On failure, this function responds itself and does not call `done`. The status is 403 if
+ * permission is denied, 503 if the write queue is full, and otherwise 500 with Consul's error text.
+ * `done` is not called for a cancelled request either. */
 void http_write_start(struct http_request *request, struct slice command,
                       void (*done)(struct http_request *request,
                                    const struct command_result *result));
 
-/* --- answers without an end --- */
+/* --- open-ended responses --- */
 
 struct http_follow {
     TAILQ_ENTRY(http_follow) entry;
     struct http_request *request;
     bool listed;
-    bool chunked; /* else the answer ends with the connection */
+    bool chunked; /* If false, closing the connection marks the end of the response. */
 };
-/* Begins an answer of status 200 that goes on until the client leaves or http_follow_end.
- * `follow`, zeroed, is a part of the request's state; on_cancel and on_free call
- * http_follow_forget. content_type NULL: none. False, here and below: the client is cut off; the
- * request may be gone. */
+/* Starts a 200 response that continues until the client disconnects or http_follow_end is called.
+ * `follow` must be zeroed and part of the request's state, and both on_cancel and on_free must call
+ * http_follow_forget. A NULL `content_type` omits that header. Returns false if the connection had
+ * to be closed, in which case the request may already be freed. */
 bool http_follow_begin(struct http_follow *follow, struct http_request *request,
                        const char *content_type);
-/* Sends what has happened. A client that has left too much unread is cut off. */
+/* Sends a copy of `bytes`. If the write fails or the client has left too much data unread, closes
+ * the connection and returns false. The request may then already be freed. */
 bool http_follow_send(struct http_follow *follow, struct slice bytes);
-/* Nothing will be sent to it any more. */
+/* Removes `follow` from the server's list of open-ended responses. It is safe to call twice. */
 void http_follow_forget(struct http_follow *follow);
-/* The orderly end; the request may be gone. */
+/* Ends the response gracefully and closes the connection. This may free the request. */
 void http_follow_end(struct http_follow *follow);
 
-/* --- bodies that are files, for snapshots --- */
+/* --- bodies in files, for snapshots --- */
 
-/* A body that was spooled (struct http_route). The handler takes it, reads the file, in a worker if
- * it likes, and frees it, which makes room for another client's. */
+/* Takes ownership of the body of a request to a `spooled` route. The handler may read the file on a
+ * worker thread. It must call http_spool_free, which lets another client upload a body. */
 struct http_spool *http_spool_take(struct http_request *request);
+/* Returns the file descriptor of the spooled body. The spool still owns it. */
 int http_spool_fd(const struct http_spool *spool);
-/* Closes the file alone, for a worker. */
+/* Closes the spool's file without freeing the spool. It may block, so call it on a worker
+ * thread. */
 void http_spool_shut(struct http_spool *spool);
-void http_spool_free(struct http_spool *spool); /* NULL is accepted */
+/* Closes the file, frees the spool and releases its upload slot. Accepts NULL. */
+void http_spool_free(struct http_spool *spool);
 
-/* Whether the handler may make a file for its answer: few are made or sent at once. False: it has
- * been answered. The file is made: http_save_release; http_reply_file counts it by itself. */
+/* Reserves one of the HTTP_SAVES_MAX slots for creating a response file. If no slot is available,
+ * responds with 503 and returns false. */
 bool http_save_admit(struct http_request *request);
+/* Releases the slot from http_save_admit. Call it once the file has been created; http_reply_file
+ * takes its own slot while it sends the file. */
 void http_save_release(struct http_request *request);
-/* 200 with a file of `bytes` bytes, which is taken over. */
+/* Responds with 200 and the first `bytes` bytes of a file. Takes ownership of `fd`. `meta` may be
+ * NULL. Responds with 500 instead if memory runs out. */
 void http_reply_file(struct http_request *request, const char *content_type,
                      const struct http_meta *meta, int fd, uint64_t bytes);
-/* Closes a file without a name in a worker: giving its space back may take a while. -1 is
- * accepted. */
+/* Closes an unlinked file on a worker thread, because freeing its disk space may take a while.
+ * Errors are ignored. Accepts -1. */
 void http_close_file(uv_loop_t *loop, int fd);
 
 #endif

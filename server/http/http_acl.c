@@ -1,8 +1,9 @@
-/* Whose request it is: from a token to its rights (state/caller.h).
+/* Resolves the token of a request to its permissions (see caller.h), and authorizes the request.
  *
- * A server reads them from its store, and keeps them until any token, policy or role changes. A
- * client agent needs them for its own endpoints alone: it asks a server, and believes that for
- * acl.token_ttl. Nobody keeps that a token is unknown: it may exist a moment later. */
+ * A server reads permissions from its store and caches them until any token, policy or role
+ * changes. A client agent needs permissions only for its local endpoints. It fetches them from a
+ * server and caches them for acl.token_ttl. An unknown token is never cached, because it may be
+ * created a moment later. */
 
 #include <openssl/crypto.h>
 #include <stdlib.h>
@@ -13,16 +14,17 @@
 #include "server/http/http_internal.h"
 
 enum {
-    TOKEN_WAYS = 4,          /* places in http->tokens that one secret may have */
-    TOKEN_RENEWAL_MS = 1000, /* for a server's answer, where an older one would do */
+    TOKEN_WAYS = 4, /* Number of slots in http->tokens that can hold a given secret. */
+    /* Timeout for refreshing a token when the cached permissions can still be used. */
+    TOKEN_RENEWAL_MS = 1000,
 };
 
-/* It never changes while a request refers to it, so that one listing sees one set of rights. */
+/* A resolved token. Its permissions never change, so they stay the same throughout a listing. */
 struct http_token {
     unsigned references;
-    bool kept;             /* in http->tokens */
-    uint64_t since_ms;     /* by uv_now */
-    struct rights *rights; /* owned; NULL: nobody knows the secret */
+    bool kept;             /* The token is in the cache http->tokens. */
+    uint64_t since_ms;     /* When the token was resolved (uv_now). */
+    struct rights *rights; /* Owned. NULL if the secret is unknown. */
     size_t size;
     char secret[];
 };
@@ -56,7 +58,7 @@ struct slice http_token_secret(const struct http_request *request)
     return token == NULL ? SLICE_EMPTY : slice_from(token->secret, token->size);
 }
 
-/* --- tokens at hand --- */
+/* --- token cache --- */
 
 static bool secret_equal(struct slice a, struct slice b)
 {
@@ -80,7 +82,7 @@ static void token_drop(struct http_token **place)
     }
 }
 
-/* Where the secret is kept; else the place that it would get. */
+/* Returns the cache slot that holds the secret, or else the slot to store it in. */
 static struct http_token **token_place(struct http_server *http, struct slice secret, bool *found)
 {
     uint64_t hash = http->tokens_seed;
@@ -112,7 +114,9 @@ static void tokens_drop_all(struct http_server *http)
     }
 }
 
-/* What client agents keep for DNS has been filtered with the old rights: they read it again. */
+/* Flushes the cache after an ACL change. It also ends the blocking queries on agent-only endpoints,
+ * because the DNS data of client agents was filtered with the old permissions and must be read
+ * again. */
 static void tokens_on_change(struct watch *watch)
 {
     struct http_server *http =
@@ -161,8 +165,8 @@ void http_acl_release(struct http_request *request)
     request_use(request, NULL);
 }
 
-/* Takes `rights`, which may be NULL. `keep`: for later requests, too. Without memory the caller is
- * unknown. */
+/* Gives the request a new token with `rights`, which may be NULL, and takes ownership of them. If
+ * `keep` is true, also updates the cache. If memory runs out, the caller is treated as unknown. */
 static void request_grant(struct http_request *request, struct slice secret, struct rights *rights,
                           bool keep)
 {
@@ -191,7 +195,8 @@ static void request_grant(struct http_request *request, struct slice secret, str
     request_use(request, token);
 }
 
-/* Rights that no store has: all or none. `agent`, if not NULL: those of its recovery token. */
+/* Builds permissions that allow or deny everything. If `agent` is not NULL, adds the permissions of
+ * that agent's recovery token. */
 static struct rights *rights_made_up(bool allow, const char *agent)
 {
     struct buffer bytes = {0};
@@ -230,7 +235,7 @@ static void request_resolve(struct http_request *request, struct slice secret)
     } else if (!acl_secret_valid(secret)) {
         request_use(request, NULL);
     } else if (options->store != NULL && http_read_txn(http) == STORE_OK) {
-        /* A token that cannot be read is unknown. */
+        /* If the token cannot be read from the store, it is treated as unknown. */
         (void)acl_resolve(&http->txn, secret, options->datacenter, options->acl->allow,
                           wall_now_ms(), &rights);
         store_read_reset(&http->txn);
@@ -253,19 +258,20 @@ void http_acl_identify(struct http_request *request)
     if (acl->enabled) {
         const struct slice sent = http_token_sent(request);
 
-        /* This server's default token is for its own clients: client agents add theirs. */
+        /* The default token applies only to direct clients. Client agents add their own default
+         * token before they forward a request. */
         request_resolve(request, sent.size > 0         ? sent
                                  : conn->agent != NULL ? SLICE_LITERAL(ACL_ANONYMOUS_SECRET)
                                                        : acl_secret_for(acl, ACL_USE_DEFAULT));
     }
 }
 
-/* --- judging --- */
+/* --- authorization --- */
 
 void http_reply_denied(struct http_request *request)
 {
     const struct http_route *route = request->private->route;
-    /* Consul's refusals of these reads have the headers of an index. */
+    /* Consul includes the index headers when it denies these reads. */
     const struct http_meta meta = {.index = request->method == HTTP_METHOD_GET &&
                                             !http_is_local(request->path) && !route->spooled &&
                                             route->resource != RESOURCE_KEY &&
@@ -289,7 +295,7 @@ bool http_may(struct http_request *request, enum caller_resource resource, struc
     return may;
 }
 
-/* Whether the caller has the right that the route and the path name. */
+/* Returns true if the caller may access the route's resource under the name in the path. */
 static bool route_is_granted(const struct http_request *request)
 {
     const struct http_route *route = request->private->route;
@@ -316,10 +322,11 @@ bool http_judge_again(struct http_request *request)
     if (request->caller.unrestricted) {
         return true;
     }
-    /* What down_policy has made up has no accessor, and stands for the whole request. */
+    /* Permissions created by down_policy have no accessor. They stay in effect for the whole
+     * request. */
     if (token == NULL || token->kept ||
         (token->rights != NULL && token->rights->accessor.size == 0)) {
-        request_use(request, token); /* It may have expired. */
+        request_use(request, token); /* This checks again whether the token has expired. */
     } else {
         request_resolve(request, http_token_secret(request));
     }
@@ -352,7 +359,7 @@ bool http_acl_check(struct http_request *request)
         http_reply_text(request, 500, SLICE_LITERAL("Cannot resolve root ACL"));
         return false;
     }
-    /* A stranger's archive must not get onto the disk. */
+    /* Authorize an upload now, so that an unauthorized client cannot write a snapshot to disk. */
     return !route->spooled || request->method == HTTP_METHOD_GET || http_judge_again(request);
 }
 
@@ -363,16 +370,17 @@ static void dispatch_now(struct http_request *request)
     }
 }
 
-/* --- a server asks its leader --- */
+/* --- on a server: checking with the leader --- */
 
-/* Whether the answer must not depend on a leader. */
+/* Returns true if the request must be served even without a leader. */
 static bool leader_is_optional(const struct http_request *request)
 {
     return http_is_local(request->path) || http_has_param(request, "stale");
 }
 
-/* The store must be up to date before a refusal, and before a write whose rights depend on what it
- * replaces. */
+/* Returns true if the store must catch up with the leader before the request is authorized. That is
+ * necessary before a denial, and before a write whose required permissions depend on the data that
+ * it replaces. */
 static bool leader_is_needed(const struct http_request *request)
 {
     const bool writes = request->method != HTTP_METHOD_GET && !http_is_local(request->path);
@@ -404,7 +412,7 @@ static void leader_on_answer(void *context, enum replica_error error,
     http_conn_leave(conn);
 }
 
-/* --- a client agent asks a server --- */
+/* --- on a client agent: resolving the token on a server --- */
 
 static bool server_is_optional(const struct http_request *request)
 {

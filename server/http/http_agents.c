@@ -1,9 +1,13 @@
-/* Client agents. They come in at the server port, each with one connection for all its requests.
+/* Serves the requests that client agents forward to the server port.
  *
- * The connection begins with a hello: u8 version, then u8 size and text of the datacenter and of
- * the agent's node. Each channel carries one request, after u8 size and address (4 or 16 bytes) of
- * the agent's client who made it, and the answer. Its end is the channel's: what is given up
- * without an answer is asked again elsewhere. */
+ * Each agent uses one multiplexed connection for all its requests. The connection starts with a
+ * hello, which has a u8 version, the datacenter and the agent's node name. Each name is a u8 length
+ * followed by the text.
+ *
+ * Each channel carries one request and its response. The request is preceded by the address of the
+ * original client, as a u8 length and 4 or 16 bytes. The response ends when the channel ends. If
+ * the server closes a channel without responding, the agent retries the request on another server
+ * if that is safe. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -18,18 +22,19 @@
 
 enum {
     AGENTS_TICK_MS = 1000,
-    AGENTS_LEADERLESS_S = 3, /* without a leader: longer than an election takes */
+    /* Seconds without a leader before agents are sent away. An election takes less. */
+    AGENTS_LEADERLESS_S = 3,
 };
 
 struct http_agent {
     LIST_ENTRY(http_agent) entry;
     struct http_server *http;
-    struct mux_conn *mux_conn; /* NULL: it is gone */
-    struct http_client client; /* what its requests use together */
-    size_t references;         /* of the trunk and of requests */
+    struct mux_conn *mux_conn; /* NULL if the connection has ended or is not multiplexed. */
+    struct http_client client; /* Resources used by all requests of this agent. */
+    size_t references;         /* One for the multiplexed connection and one for each http_conn. */
     char node[256];
-    const struct http_adapter *adapter; /* NULL: one of our own agents */
-    void *context;                      /* the dialect's */
+    const struct http_adapter *adapter; /* NULL for a Proconsul agent. */
+    void *context;                      /* The adapter's context. */
 };
 
 static void agent_release(struct http_agent *agent)
@@ -95,7 +100,7 @@ bool http_call_hear(struct http_conn *conn, struct buffer *input, size_t count)
     if (!ok) {
         http_conn_close(conn);
     } else if (request.size == 0 && conn->state == HTTP_CONN_HEAD && count == 0) {
-        (void)stream_shutdown(&conn->stream); /* Between two calls that is the orderly end. */
+        (void)stream_shutdown(&conn->stream); /* EOF between two calls is a graceful close. */
     } else if (request.size == 0 && conn->state == HTTP_CONN_HEAD &&
                conn->deadline_ms == UINT64_MAX) {
         http_conn_set_deadline(conn, HTTP_BODY_TIMEOUT_MS);
@@ -127,7 +132,7 @@ void http_call_answered(struct http_conn *conn)
     conn->agent->adapter->forget(conn->agent->context, conn->call, false);
 }
 
-/* Makes a connection, which has its stream, one of the agent's. */
+/* Attaches a connection to the agent and starts reading. Its stream must already be open. */
 static void agent_adopt(struct http_agent *agent, struct http_conn *conn)
 {
     agent->references++;
@@ -164,7 +169,8 @@ static int agent_on_hello(struct mux_conn *mux_conn, struct slice bytes)
                   hello.datacenter.data);
         return -MUX_OTHER_DATACENTER;
     }
-    (void)slice_copy_text(hello.node, agent->node, sizeof(agent->node)); /* It was checked. */
+    /* The name fits, because its length is a u8. */
+    (void)slice_copy_text(hello.node, agent->node, sizeof(agent->node));
     return size;
 }
 
@@ -174,7 +180,7 @@ static void agent_on_channel(struct mux_conn *mux_conn)
     struct http_conn *conn = http_conn_new_channel(agent->http);
 
     if (conn == NULL) {
-        return; /* Refused: the agent asks another server. */
+        return; /* This refuses the channel, and the agent retries the request. */
     }
     mux_conn_accept(mux_conn, &conn->stream, &http_stream_handlers, conn);
     agent_adopt(agent, conn);
@@ -182,7 +188,7 @@ static void agent_on_channel(struct mux_conn *mux_conn)
 
 static void agent_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
 {
-    (void)mux_conn; /* The agent closes when its last request is answered. */
+    (void)mux_conn; /* The agent closes the connection itself after its last response. */
     (void)reason;
 }
 
@@ -222,7 +228,7 @@ void http_server_take(struct http_server *http, struct stream *stream,
     if (agent == NULL) {
         return;
     }
-    /* The client's first count is the agent's own: it is never given back alone. */
+    /* client.count starts at 1 so that http_client_put never frees this embedded client. */
     *agent = (struct http_agent){
         .http = http, .references = 1, .client.count = 1, .adapter = adapter, .context = context};
     if (adapter != NULL && stream_peer(stream, &from) == 0) {
@@ -251,7 +257,8 @@ static void agents_take(void *context, struct stream *stream)
     http_server_take(context, stream, NULL, NULL);
 }
 
-/* Consul's agents would only connect again: their dialect has words for it. */
+/* Tells Proconsul agents to use another server. Consul agents are skipped because they would just
+ * reconnect; their protocol redirects them with an error response instead. */
 static void agents_go_away(struct http_server *http)
 {
     struct http_agent *agent;
@@ -264,7 +271,8 @@ static void agents_go_away(struct http_server *http)
     }
 }
 
-/* Sends the agents away, with the requests that wait: other servers may do better. */
+/* Sends the agents to other servers, and closes their waiting requests so that they retry them
+ * there. */
 static void agents_dismiss(struct http_server *http)
 {
     struct http_conn *next;
@@ -279,8 +287,9 @@ static void agents_dismiss(struct http_server *http)
     }
 }
 
-/* A server that is cut off from the others would let the agents' clients wait for nothing. It does
- * so once: agents that come back have found no better one. */
+/* Sends the agents away if this server has no leader. It may be cut off from the other servers, and
+ * the agents' clients would then wait in vain. This happens once per outage, because an agent that
+ * comes back has found no better server. */
 static void agents_on_timer(uv_timer_t *timer)
 {
     struct http_server *http = timer->data;
@@ -301,7 +310,8 @@ void http_server_serve_agents(struct http_server *http, struct port *port)
     http->port = port;
     http->handles += 2;
     http->serves_agents = true;
-    (void)uv_timer_init(http->loop, &http->agents_timer); /* Never fails, nor does the start. */
+    /* Neither this call nor the start can fail. */
+    (void)uv_timer_init(http->loop, &http->agents_timer);
     http->agents_timer.data = http;
     (void)uv_timer_start(&http->agents_timer, agents_on_timer, AGENTS_TICK_MS, AGENTS_TICK_MS);
     mux_conns_init(&http->mux_conns, http->loop);

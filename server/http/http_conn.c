@@ -1,7 +1,7 @@
-/* Connections: reading, writing, closing. Everything on the loop.
+/* Reads from, writes to and closes HTTP connections. All code runs on the event loop thread.
  *
- * Connections take their buffers from a small stock and give them back empty: one that is idle, or
- * whose request waits, owns none. */
+ * Connections take their read buffers from a small pool and return them when they are empty. An
+ * idle connection or a waiting blocking query therefore holds no read buffer. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -12,7 +12,7 @@
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
 
-/* --- life of a connection --- */
+/* --- connection lifecycle --- */
 
 void http_request_finish(struct http_request *request)
 {
@@ -85,7 +85,7 @@ static void conn_on_closed(struct stream *stream)
     http_conn_maybe_free(conn);
 }
 
-/* The client is gone: tells the handler that works on its request. */
+/* Cancels the current request and notifies its handler, because the connection is closing. */
 static void conn_cancel_request(struct http_conn *conn)
 {
     struct http_request *request = &conn->request;
@@ -124,7 +124,7 @@ void http_conn_close(struct http_conn *conn)
     conn->file = NULL;
     buffer_deinit(&conn->in);
     buffer_deinit(&conn->ahead);
-    stream_close(&conn->stream); /* Without a socket http_conn_discard does the rest. */
+    stream_close(&conn->stream); /* If there is no socket, http_conn_discard frees `conn`. */
 }
 
 void http_conn_discard(struct http_conn *conn)
@@ -135,7 +135,7 @@ void http_conn_discard(struct http_conn *conn)
     http_conn_maybe_free(conn);
 }
 
-/* `conn` is zeroed, or NULL: no memory. */
+/* Initializes a zeroed connection. Returns NULL if `conn` is NULL because its allocation failed. */
 static struct http_conn *conn_init(struct http_server *http, struct http_conn *conn)
 {
     if (conn == NULL) {
@@ -237,8 +237,8 @@ void http_body_unref(struct http_body *body)
     }
 }
 
-/* Closes the write side and reads on for a moment. Closing both with input unread would reset the
- * connection, and the client could lose the answer. */
+/* This closes only the write side and keeps reading for a short time. A full close with unread
+ * input would reset the connection, and the client could lose the response. */
 void http_conn_linger(struct http_conn *conn)
 {
     conn->state = HTTP_CONN_LINGER;
@@ -250,7 +250,7 @@ void http_conn_linger(struct http_conn *conn)
         return;
     }
     (void)stream_shutdown(
-        &conn->stream); /* Fails only after a reset, which the next read reports. */
+        &conn->stream); /* This fails only after a reset, which the next read reports. */
     http_conn_set_deadline(conn, HTTP_LINGER_TIMEOUT_MS);
 }
 
@@ -271,7 +271,7 @@ void http_conn_resume(struct http_conn *conn)
     }
 }
 
-/* Drops the first `cut` bytes of `in`, and appends the bytes of `ahead` to the rest. */
+/* This also moves the contents of `ahead` to the end of `in`. */
 void http_conn_shift(struct http_conn *conn, size_t cut)
 {
     assert(cut <= conn->in.size);
@@ -294,7 +294,6 @@ void http_conn_shift(struct http_conn *conn, size_t cut)
     }
 }
 
-/* Drops the answered request's bytes: the next request starts with the rest. */
 void http_conn_next(struct http_conn *conn)
 {
     http_conn_shift(conn, conn->end);
@@ -310,7 +309,9 @@ void http_conn_next(struct http_conn *conn)
         return;
     }
     if (conn->call != NULL && conn->stream.mux_conn != NULL) {
-        conn->deadline_ms = UINT64_MAX; /* Consul's agent would use a closed channel, and fail. */
+        /* There is no idle timeout here, because a Consul agent would reuse the closed channel and
+         * its call would fail. */
+        conn->deadline_ms = UINT64_MAX;
     } else {
         http_conn_set_deadline(conn, HTTP_IDLE_TIMEOUT_MS);
     }
@@ -327,7 +328,7 @@ void http_conn_answered(struct http_conn *conn)
     if (conn->call != NULL) {
         http_call_answered(conn);
     } else if (conn->agent != NULL) {
-        (void)stream_shutdown(&conn->stream); /* The end of the answer. */
+        (void)stream_shutdown(&conn->stream); /* On a channel, EOF marks the end of the response. */
         http_conn_close(conn);
         return;
     }
@@ -335,7 +336,8 @@ void http_conn_answered(struct http_conn *conn)
         http_conn_linger(conn);
         http_conn_resume(conn);
     } else if (!conn->complete) {
-        /* The answer came before the whole body: reads and drops the rest of it. */
+        /* The response was sent before the whole body arrived. Read and discard the rest of the
+         * body. */
         http_conn_shift(conn, conn->head_bytes);
         conn->head_bytes = 0;
         conn->body_bytes = 0;
@@ -352,7 +354,8 @@ void http_conn_answered(struct http_conn *conn)
     }
 }
 
-/* The socket took everything: goes on with the next piece of the answer, or the next request. */
+/* Continues with the next chunk of the response, or with the next request, once a write has
+ * completed. */
 static void conn_sent(struct http_conn *conn)
 {
     if (conn->private.relay != NULL) {
@@ -380,7 +383,7 @@ static void conn_on_written(struct stream_write *write, int status)
 
     pending_free(pending);
     if (conn->state == HTTP_CONN_CLOSED) {
-        return; /* The close callback comes after this one. */
+        return; /* The close callback runs after this one. */
     }
     if (status < 0) {
         http_conn_close(conn);
@@ -389,7 +392,7 @@ static void conn_on_written(struct stream_write *write, int status)
     conn_sent(conn);
 }
 
-/* Queues what the socket did not take; `sent` bytes of head and body are out. */
+/* Queues the rest of `head` and `body` after their first `sent` bytes have been written. */
 static int conn_send_rest(struct http_conn *conn, struct slice head, struct http_body *body,
                           size_t sent)
 {
@@ -444,7 +447,8 @@ static void conn_send(struct http_conn *conn, struct slice head, struct http_bod
         http_conn_close(conn);
         return;
     }
-    /* TLS may have queued some of what it took, which a close would lose. */
+    /* TLS may still have accepted bytes in its queue. Wait for them, because a close would lose
+     * them. */
     if ((size_t)rc == total &&
         (conn->stream.tls == NULL || stream_queue_bytes(&conn->stream) == 0)) {
         conn_sent(conn);
@@ -456,7 +460,7 @@ static void conn_send(struct http_conn *conn, struct slice head, struct http_bod
 void http_conn_send(struct http_conn *conn, struct slice head, struct http_body *body)
 {
     if (conn->state == HTTP_CONN_CLOSED) {
-        http_conn_maybe_free(conn); /* A closed connection is kept only until its answer comes. */
+        http_conn_maybe_free(conn); /* A closed connection was only kept for this response. */
     } else if (conn->call == NULL) {
         conn_send(conn, head, body);
     } else if ((body = http_call_say(conn, head, body)) != NULL) {
@@ -490,7 +494,7 @@ static uv_buf_t conn_on_alloc(struct stream *stream)
     return uv_buf_init(at, at == NULL ? 0 : HTTP_READ_BYTES);
 }
 
-/* `count` bytes were added to the input. */
+/* Processes `count` bytes that were just added to the input. */
 static void conn_on_input(struct http_conn *conn, size_t count)
 {
     switch (conn->state) {
@@ -539,7 +543,8 @@ bool http_conn_body_is_uncertain(const struct http_conn *conn)
     return conn->expects_continue && !conn->complete;
 }
 
-/* The client has closed its side: answers what it asked before, then ends the connection. */
+/* Handles a half-close by the client. The requests already received are served before the
+ * connection closes. */
 static void conn_on_eof(struct http_conn *conn)
 {
     conn->eof = true;

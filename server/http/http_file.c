@@ -1,5 +1,5 @@
-/* An answer whose body is a file. A worker reads it piece by piece, the next one when the client
- * has taken the last. */
+/* Sends a file as a response body. A worker thread reads the file in chunks, and each chunk is read
+ * only after the previous one has been written to the client. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -11,11 +11,11 @@ enum { FILE_PIECE_BYTES = 128 * 1024 };
 
 struct http_file {
     struct http_server *http;
-    struct http_conn *conn; /* NULL: it was closed while a worker read */
+    struct http_conn *conn; /* NULL if the connection was closed during a read. */
     int fd;
     uint64_t bytes;
-    uint64_t offset;        /* bytes that were read */
-    struct http_body *body; /* the last piece */
+    uint64_t offset;        /* Number of bytes read so far. */
+    struct http_body *body; /* Buffer for the current chunk. */
     bool reading;
     uv_fs_t read;
 };
@@ -48,7 +48,7 @@ void http_file_free(struct http_file *file)
     }
     file->conn = NULL;
     if (file->reading) {
-        return; /* file_on_read frees it. */
+        return; /* file_on_read will free the file. */
     }
     assert(file->http->saves > 0);
     file->http->saves--;
@@ -77,7 +77,7 @@ static void file_on_read(uv_fs_t *read)
         log_write(LOG_ERROR, "agent.http",
                   "aborted a snapshot download, failed to read the temporary file: %s",
                   got == 0 ? "unexpected end of file" : uv_strerror((int)got));
-        http_conn_close(conn); /* The client has got less than Content-Length, and knows. */
+        http_conn_close(conn); /* The client detects the truncation from Content-Length. */
     } else {
         file->offset += (uint64_t)got;
         file->body->bytes.size = (size_t)got;
@@ -89,7 +89,7 @@ static void file_on_read(uv_fs_t *read)
     http_server_maybe_free(http);
 }
 
-/* The client has taken the last piece: reads the next one, or ends the answer. */
+/* Reads the next chunk, or finishes the response at the end of the file. */
 void http_file_sent(struct http_conn *conn)
 {
     struct http_file *file = conn->file;
@@ -110,6 +110,6 @@ void http_file_sent(struct http_conn *conn)
     const int rc = uv_fs_read(file->http->loop, &file->read, file->fd, &buf, 1,
                               (int64_t)file->offset, file_on_read);
 
-    assert(rc == 0); /* Fails only without a callback. */
+    assert(rc == 0); /* The call can only fail without a callback. */
     (void)rc;
 }

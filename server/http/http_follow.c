@@ -1,4 +1,4 @@
-/* Answers without an end: each event is sent as it happens, to clients that follow the log or the
+/* Open-ended responses, which send each event as it happens to clients that follow the log or the
  * metrics. */
 
 #include <assert.h>
@@ -8,10 +8,12 @@
 #include "server/http/http_internal.h"
 
 enum {
-    FOLLOW_UNREAD_BYTES_MAX = 256 * 1024, /* a client that leaves more unread is cut off */
+    /* Maximum amount of unsent data for a client that follows the log or the metrics. Beyond it,
+     * the client is disconnected. */
+    FOLLOW_UNREAD_BYTES_MAX = 256 * 1024,
 };
 
-/* Sends the bytes, and takes them over. */
+/* Sends `bytes` and takes ownership of them. Closes the connection and returns false on failure. */
 static bool follow_write(struct http_follow *follow, struct buffer *bytes)
 {
     struct http_conn *conn = follow->request->conn;
@@ -70,7 +72,7 @@ bool http_follow_send(struct http_follow *follow, struct slice bytes)
     struct buffer out = {0};
 
     if (bytes.size == 0) {
-        return true; /* An empty chunk would end the answer. */
+        return true; /* An empty chunk would end the response. */
     }
     if (follow->chunked) {
         buffer_printf(&out, "%zx\r\n", bytes.size);
@@ -106,7 +108,7 @@ void http_follow_end(struct http_follow *follow)
     const uv_buf_t end = stream_part(SLICE_LITERAL("0\r\n\r\n"));
 
     if (follow->chunked) {
-        /* If it fails, the close alone tells the client. */
+        /* If this write fails, the client still sees the connection close. */
         (void)stream_try_write(&conn->stream, &end, 1);
     }
     http_conn_close(conn);

@@ -1,3 +1,5 @@
+/* Parses Accept-Encoding and compresses response bodies with zlib. */
+
 #include "server/http/http_gzip.h"
 
 #include <assert.h>
@@ -9,9 +11,9 @@
 #include "server/http/http_internal.h"
 
 enum {
-    GZIP_WINDOW_BITS = 15 + 16, /* 16: gzip's head and end, not zlib's */
+    GZIP_WINDOW_BITS = 15 + 16, /* Adding 16 selects the gzip format instead of the zlib format. */
     GZIP_MEMORY_LEVEL = 8,
-    GZIP_ROOM_BYTES = 16 * 1024, /* that the output grows by */
+    GZIP_ROOM_BYTES = 16 * 1024, /* The output buffer grows in steps of this size. */
 };
 
 struct http_gzip {
@@ -20,7 +22,8 @@ struct http_gzip {
 
 /* --- Accept-Encoding --- */
 
-/* Cuts the part before the next `separator` off `rest`, and trims it. False: `rest` was used up. */
+/* Moves the text before the next `separator` from `rest` to `part`, and trims it. Returns false if
+ * `rest` is exhausted. */
 static bool next_part(struct slice *rest, char separator, struct slice *part)
 {
     if (rest->data == NULL) {
@@ -40,7 +43,8 @@ static bool next_part(struct slice *rest, char separator, struct slice *part)
     return true;
 }
 
-/* Digits with at most one point among them, not all of them zero. */
+/* Returns true if `text` is a decimal number greater than zero, with at most one point and no sign
+ * or exponent. */
 static bool weight_is_positive(struct slice text)
 {
     bool point = false;
@@ -59,7 +63,7 @@ static bool weight_is_positive(struct slice text)
     return positive;
 }
 
-/* Whether no weight among the parameters refuses the coding. */
+/* Returns false if the parameters include a weight ("q=") that is zero or malformed. */
 static bool is_wanted(struct slice parameters)
 {
     struct slice parameter;
@@ -82,7 +86,7 @@ bool http_gzip_accepted(struct slice value)
     while (next_part(&value, ',', &element)) {
         struct slice coding = SLICE_EMPTY;
 
-        (void)next_part(&element, ';', &coding); /* An element has at least an empty part. */
+        (void)next_part(&element, ';', &coding); /* The first call always yields a part. */
         if (slice_equal_nocase(coding, SLICE_LITERAL("gzip"))) {
             accepted = is_wanted(element);
         }
@@ -92,7 +96,7 @@ bool http_gzip_accepted(struct slice value)
 
 /* --- compressors --- */
 
-/* The fastest level: the loop compresses, and everything else waits meanwhile. */
+/* Creates a compressor at the fastest level, because compression blocks the event loop. */
 static struct http_gzip *gzip_new(void)
 {
     struct http_gzip *gzip = calloc(1, sizeof(*gzip));
@@ -108,7 +112,7 @@ static struct http_gzip *gzip_new(void)
 static void gzip_free(struct http_gzip *gzip)
 {
     if (gzip != NULL) {
-        (void)deflateEnd(&gzip->stream); /* Fails only to say that a stream was cut short. */
+        (void)deflateEnd(&gzip->stream); /* An error only means that the stream was unfinished. */
         free(gzip);
     }
 }
@@ -116,7 +120,7 @@ static void gzip_free(struct http_gzip *gzip)
 bool http_gzip_put(struct http_gzip *gzip, struct slice in, bool end, struct buffer *out)
 {
     z_stream *stream = &gzip->stream;
-    /* Whether zlib declares its input const depends on how it was built; it never writes to it. */
+    /* zlib never writes to its input, but declares the pointer const only in some builds. */
     union {
         const char *in;
         unsigned char *out;
@@ -133,7 +137,7 @@ bool http_gzip_put(struct http_gzip *gzip, struct slice in, bool end, struct buf
         }
         stream->next_out = (unsigned char *)at;
         stream->avail_out = GZIP_ROOM_BYTES;
-        /* Z_BUF_ERROR says that there was nothing to do; other errors mean a broken stream. */
+        /* Z_BUF_ERROR only means that there was nothing to do. Z_STREAM_ERROR would be a bug. */
         const int rc = deflate(stream, end ? Z_FINISH : Z_NO_FLUSH);
 
         assert(rc != Z_STREAM_ERROR);
@@ -149,7 +153,7 @@ bool http_gzip_whole(struct http_gzip_pool *pool, struct slice in, struct buffer
     if (pool->whole == NULL) {
         pool->whole = gzip_new();
     } else {
-        (void)deflateReset(&pool->whole->stream); /* Fails only without a stream. */
+        (void)deflateReset(&pool->whole->stream); /* This cannot fail on a valid stream. */
     }
     return pool->whole != NULL && http_gzip_put(pool->whole, in, true, out);
 }

@@ -1,48 +1,59 @@
 #ifndef SERVER_HTTP_HTTP_GZIP_H
 #define SERVER_HTTP_HTTP_GZIP_H
 
-/* Content-Encoding: gzip. Says whether a client accepts it, and keeps the compressors: one for
- * answers that are compressed in one go, and a bounded number for those that are compressed piece
- * by piece. Pure: no sockets, no clock. */
+/* Support for "Content-Encoding: gzip". This module parses Accept-Encoding and manages the
+ * compressors. One compressor is shared by all responses that are compressed in a single call, and
+ * a limited number serve responses that are compressed incrementally. It does no I/O. */
 
 #include <stdbool.h>
 
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 
-/* Each compressor takes 264 KiB. */
+/* Each compressor uses 264 KiB of memory. */
 enum {
-    HTTP_GZIP_MAX = 32, /* answers compressed in pieces at one time; others go as they are */
-    HTTP_GZIP_PIECE_BYTES = 64 * 1024,      /* compressed in one go: about a millisecond */
-    HTTP_GZIP_WHOLE_BYTES_MAX = 128 * 1024, /* a larger answer is compressed in pieces */
+    /* Maximum number of responses that are compressed incrementally at the same time. Further
+     * responses are sent uncompressed. */
+    HTTP_GZIP_MAX = 32,
+    /* Input compressed in one step, which takes about a millisecond. */
+    HTTP_GZIP_PIECE_BYTES = 64 * 1024,
+    /* Maximum size of a response that is compressed in a single call. Larger ones are compressed
+     * incrementally. */
+    HTTP_GZIP_WHOLE_BYTES_MAX = 128 * 1024,
 };
 
 struct http_gzip;
 
-/* Starts zeroed. */
+/* The compressors of one server. A zeroed struct is ready to use. */
 struct http_gzip_pool {
-    struct http_gzip *whole; /* for answers in one go, owned; NULL: not needed yet */
-    unsigned count;          /* compressors in use for answers in pieces */
+    /* The shared compressor for http_gzip_whole. Owned, and NULL until first used. */
+    struct http_gzip *whole;
+    unsigned count; /* Number of incremental compressors in use. */
 };
 
-/* Frees the kept compressor; no other may be in use. */
+/* Frees the shared compressor. All incremental compressors must have been freed already. */
 void http_gzip_pool_deinit(struct http_gzip_pool *pool);
 
-/* Whether Accept-Encoding with this value (of its first line: Consul reads no other) asks for gzip.
- * As Consul reads it: the last "gzip" counts, "*" and "x-gzip" do not. Where Consul takes a weight
- * of zero for consent ("Q=0", "q=0;x=1"), or reads numbers that RFC 9110 does not know ("1e-3"),
- * the answer is no: an answer as it is suits everyone. */
+/* Returns true if this Accept-Encoding value accepts gzip. Pass the first such header only, because
+ * Consul ignores the others. As in Consul, the last "gzip" entry decides, and "*" and "x-gzip" do
+ * not count.
+ *
+ * Unlike Consul, this returns false for every spelling of a zero weight ("Q=0", "q=0;x=1") and for
+ * weights that RFC 9110 does not allow ("1e-3"). That is safe, because every client can read an
+ * uncompressed response. */
 bool http_gzip_accepted(struct slice value);
 
-/* Appends all of `in` as one gzip stream. False without memory: `out` is to be dropped. */
+/* Compresses `in` and appends it to `out` as one complete gzip stream. Returns false if memory runs
+ * out, in which case the caller must discard `out`. */
 bool http_gzip_whole(struct http_gzip_pool *pool, struct slice in, struct buffer *out);
 
-/* A compressor for an answer of several pieces. NULL: without memory, or HTTP_GZIP_MAX are in
- * use. */
+/* Returns an incremental compressor, to be freed with http_gzip_free. Returns NULL if memory runs
+ * out or HTTP_GZIP_MAX compressors are in use. */
 struct http_gzip *http_gzip_new(struct http_gzip_pool *pool);
-/* Compresses on, appending what is ready; with `end` the rest of the stream. False without memory:
- * the stream cannot go on. */
+/* Compresses `in` and appends any output that is ready to `out`. If `end` is true, also finishes
+ * the gzip stream. Returns false if memory runs out, after which the stream cannot be continued. */
 bool http_gzip_put(struct http_gzip *gzip, struct slice in, bool end, struct buffer *out);
-void http_gzip_free(struct http_gzip_pool *pool, struct http_gzip *gzip); /* NULL is accepted */
+/* Frees a compressor from http_gzip_new. Accepts NULL. */
+void http_gzip_free(struct http_gzip_pool *pool, struct http_gzip *gzip);
 
 #endif

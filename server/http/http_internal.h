@@ -1,9 +1,11 @@
 #ifndef SERVER_HTTP_HTTP_INTERNAL_H
 #define SERVER_HTTP_HTTP_INTERNAL_H
 
-/* What the files of the HTTP server share. A connection has one request at a time: it parses the
- * next one only when the last is answered, so that answers to pipelined requests go out in
- * order. */
+/* Declarations shared by the files of the HTTP server.
+ *
+ * A connection handles one request at a time. It parses the next request only after it has
+ * responded to the previous one, which keeps pipelined responses in order. The "head" of a message
+ * is its first line and its headers. */
 
 #include <llhttp.h>
 
@@ -13,51 +15,85 @@
 #include "server/net/stream.h"
 
 enum {
-    HTTP_READ_BYTES = 16 * 1024,       /* one read, and the size of a recycled buffer */
-    HTTP_SPARE_BUFFERS_MAX = 64,       /* recycled read buffers */
-    HTTP_METHOD_BYTES_MAX = 32,        /* longest method name */
-    HTTP_BODY_BYTES_MAX = 1024 * 1024, /* body of an endpoint that sets no maximum of its own */
-    HTTP_SNAPSHOT_BYTES_MAX = 256 * 1024 * 1024, /* an archive to restore, compressed */
-    HTTP_ARCHIVES_MAX = 2,               /* archives received at one time; others get a 503 */
-    HTTP_SAVES_MAX = 4,                  /* archives made or sent at one time; others get a 503 */
-    HTTP_SLOT_GRACE_MS = 30 * 1000,      /* for which a transfer keeps its slot, however slow */
-    HTTP_SLOT_RATE_BYTES = 64 * 1024,    /* a second: a slower client loses it when another waits */
-    HTTP_PIPELINE_BYTES_MAX = 64 * 1024, /* read ahead while a request is answered */
-    HTTP_DRAIN_BYTES_MAX = 256 * 1024,   /* unwanted rest of a body that is read, not closed on */
-    HTTP_LINGER_BYTES_MAX = 4 * 1024 * 1024, /* input dropped between last answer and close */
-    HTTP_COPY_BYTES_MAX = 16 * 1024,         /* a body up to this is copied behind its head */
-    HTTP_TEXT_KEEP_BYTES = 512, /* memory for path and parameters that is kept between requests */
+    HTTP_READ_BYTES = 16 * 1024, /* Size of one socket read and of a pooled read buffer. */
+    HTTP_SPARE_BUFFERS_MAX = 64, /* Maximum number of idle read buffers in the pool. */
+    HTTP_METHOD_BYTES_MAX = 32,  /* Maximum length of a method name. */
+    /* Maximum request body size for endpoints that set no limit of their own. */
+    HTTP_BODY_BYTES_MAX = 1024 * 1024,
+    /* Maximum compressed size of a snapshot archive to restore. */
+    HTTP_SNAPSHOT_BYTES_MAX = 256 * 1024 * 1024,
+    /* Maximum number of concurrent snapshot uploads. Further requests get a 503. */
+    HTTP_ARCHIVES_MAX = 2,
+    /* Maximum number of snapshots that are being created or downloaded at the same time. Further
+     * requests get a 503. */
+    HTTP_SAVES_MAX = 4,
+    /* A snapshot transfer keeps its slot for this long, however slow it is. */
+    HTTP_SLOT_GRACE_MS = 30 * 1000,
+    /* A snapshot transfer below this many bytes per second loses its slot if another client needs
+     * it. */
+    HTTP_SLOT_RATE_BYTES = 64 * 1024,
+    /* Maximum amount of pipelined input that is buffered while a request is being handled. */
+    HTTP_PIPELINE_BYTES_MAX = 64 * 1024,
+    /* Maximum size of an unneeded request body that is read and discarded. A larger one closes the
+     * connection. */
+    HTTP_DRAIN_BYTES_MAX = 256 * 1024,
+    /* Maximum amount of input that is discarded between the last response and the close. */
+    HTTP_LINGER_BYTES_MAX = 4 * 1024 * 1024,
+    /* Maximum size of a response body that is copied into the same buffer as its headers. */
+    HTTP_COPY_BYTES_MAX = 16 * 1024,
+    /* A buffer for the path and parameters up to this size is reused for the next request. */
+    HTTP_TEXT_KEEP_BYTES = 512,
+    /* Maximum number of listening addresses, for HTTP and HTTPS together. */
     HTTP_LISTENERS_MAX = 16,
-    HTTP_TOKENS_MAX = 1024,             /* tokens whose rights are kept at hand */
-    HTTP_CACHED_MAX = 1024,             /* hashes of ?cached requests that are remembered */
-    HTTP_HEADER_TIMEOUT_MS = 10 * 1000, /* from the first byte of a request to its blank line */
-    HTTP_BODY_TIMEOUT_MS = 30 * 1000,   /* without HTTP_RATE_BYTES of an announced body */
-    HTTP_IDLE_TIMEOUT_MS = 120 * 1000,  /* between requests */
-    HTTP_WRITE_TIMEOUT_MS = 30 * 1000, /* without the client taking HTTP_RATE_BYTES of the answer */
-    HTTP_LINGER_TIMEOUT_MS = 2 * 1000, /* for the client to close after the last answer */
-    HTTP_RATE_BYTES = 4 * 1024,        /* of a body or an answer renew its time-out */
-    HTTP_TURN_US_MAX = 2000,           /* of one turn of the loop for woken requests and streams */
-    HTTP_WOKEN_US_MAX = 10 * 1000,     /* to encode an answer that many woken requests share */
-    HTTP_WHOLE_BYTES_MAX = 1024 * 1024,       /* a longer listing is sent while it is encoded */
-    HTTP_PRETTY_BYTES_MAX = 16 * 1024 * 1024, /* the same with ?pretty, which indents all of it */
-    HTTP_STREAMS_MAX = 32, /* snapshots that listings read from at once; others queue */
-    HTTP_STREAM_RATE_BYTES = 1024 * 1024, /* a second: a client that takes less stalls */
-    HTTP_STREAM_STALL_MS = 5000,          /* a client that stalls longer loses its snapshot */
-    HTTP_STREAM_WANTED_MS = 1000,         /* the same while other listings queue for a snapshot */
-    HTTP_STREAM_TICK_MS = 1000,           /* between two checks for stalled clients */
-    HTTP_STREAM_COPY_BYTES_MAX = 64 * 1024 * 1024, /* copied for one client; beyond, it is closed */
-    HTTP_STREAM_COPIES_BYTES_MAX = 256 * 1024 * 1024, /* copied for all clients together */
+    HTTP_TOKENS_MAX = 1024, /* Maximum number of tokens whose permissions are cached. */
+    /* Maximum number of ?cached requests that are remembered for the X-Cache header. */
+    HTTP_CACHED_MAX = 1024,
+    /* Time allowed from the first byte of a request to the end of its headers. */
+    HTTP_HEADER_TIMEOUT_MS = 10 * 1000,
+    /* Time allowed for the client to send each HTTP_RATE_BYTES of a request body. */
+    HTTP_BODY_TIMEOUT_MS = 30 * 1000,
+    HTTP_IDLE_TIMEOUT_MS = 120 * 1000, /* Time that a connection may stay idle between requests. */
+    /* Time allowed for the client to read each HTTP_RATE_BYTES of a response. */
+    HTTP_WRITE_TIMEOUT_MS = 30 * 1000,
+    /* Time allowed for the client to close after the last response. */
+    HTTP_LINGER_TIMEOUT_MS = 2 * 1000,
+    /* Transferring this many bytes restarts the body or write timeout. */
+    HTTP_RATE_BYTES = 4 * 1024,
+    /* Time budget per event loop iteration for woken requests and listings, in microseconds. */
+    HTTP_TURN_US_MAX = 2000,
+    /* Time budget for encoding a response that many woken requests share, in microseconds. */
+    HTTP_WOKEN_US_MAX = 10 * 1000,
+    /* Maximum size of a listing that is buffered as a whole. A longer one is streamed. */
+    HTTP_WHOLE_BYTES_MAX = 1024 * 1024,
+    /* Replaces HTTP_WHOLE_BYTES_MAX with ?pretty, because only a buffered listing can be
+     * indented. */
+    HTTP_PRETTY_BYTES_MAX = 16 * 1024 * 1024,
+    /* Maximum number of store snapshots that listings hold open. Further listings are queued. */
+    HTTP_STREAMS_MAX = 32,
+    /* A client that reads fewer bytes per second than this counts as stalled. */
+    HTTP_STREAM_RATE_BYTES = 1024 * 1024,
+    /* A listing gives up its store snapshot after its client has stalled for this long. */
+    HTTP_STREAM_STALL_MS = 5000,
+    /* Replaces HTTP_STREAM_STALL_MS while other listings are queued for a snapshot. */
+    HTTP_STREAM_WANTED_MS = 1000,
+    HTTP_STREAM_TICK_MS = 1000, /* Interval between checks for stalled clients. */
+    /* Maximum size of a listing that is buffered for one stalled client. Beyond it, the connection
+     * is closed. */
+    HTTP_STREAM_COPY_BYTES_MAX = 64 * 1024 * 1024,
+    /* Maximum total size of the listings that are buffered for all stalled clients. */
+    HTTP_STREAM_COPIES_BYTES_MAX = 256 * 1024 * 1024,
 };
 
-/* Who has to answer the request, and what for it waits. */
+/* The processing stage of a request. */
 enum http_phase {
-    HTTP_PHASE_BODY,    /* its body is not complete: the handler has not been called */
-    HTTP_PHASE_HANDLER, /* the handler has to answer */
-    HTTP_PHASE_READ,    /* waits in replica_read */
-    HTTP_PHASE_PARKED,  /* a blocking query waits for a change or its time */
-    HTTP_PHASE_WOKEN,   /* a change has woken it, and it waits for its turn */
-    HTTP_PHASE_STREAM,  /* a long listing is encoded and sent piece by piece */
-    HTTP_PHASE_HELD,    /* waits for a call that cannot be withdrawn (http_request_hold) */
+    HTTP_PHASE_BODY,    /* The body is incomplete, so the handler has not been called yet. */
+    HTTP_PHASE_HANDLER, /* The handler has to respond. */
+    HTTP_PHASE_READ,    /* The request waits for replica_read. */
+    HTTP_PHASE_PARKED,  /* A blocking query waits for a change or for its timeout. */
+    HTTP_PHASE_WOKEN,   /* The request was woken and is queued to run again. */
+    HTTP_PHASE_STREAM,  /* A long listing is being encoded and sent in chunks. */
+    /* The request waits for a call that cannot be cancelled (http_request_hold). */
+    HTTP_PHASE_HELD,
     HTTP_PHASE_ANSWERED,
 };
 
@@ -66,11 +102,12 @@ struct http_watch {
     struct http_request *request;
 };
 
-/* An answer's body. Each connection that sends it holds a reference. */
+/* A reference-counted response body. Each connection that sends it holds a reference. */
 struct http_body {
     unsigned references;
     struct buffer bytes;
-    struct http_body *packed; /* the same body with gzip, a reference; NULL: not made yet */
+    /* Reference to the gzip-compressed form, or NULL if it has not been created. */
+    struct http_body *packed;
 };
 
 struct http_conn;
@@ -80,56 +117,59 @@ struct http_stream;
 
 struct http_request_private {
     enum http_phase phase;
-    unsigned holds;                 /* http_request_hold */
-    const struct http_route *route; /* once found */
-    bool known;   /* it is for a known endpoint: its answer gets Vary and the configured headers */
-    bool counted; /* against the rates: http_limit.c */
-    bool bad_query;        /* malformed escape in the query */
-    bool gzip;             /* the client accepts gzip, and the answer may have it */
-    struct buffer headers; /* http_add_header: whole lines */
-    size_t headers_before; /* bytes of them that were added before the read ran */
-    char *text;            /* parameters, decoded path and values */
+    unsigned holds;                 /* Number of unreleased http_request_hold calls. */
+    const struct http_route *route; /* Set once the request has been routed. */
+    /* The path matched an endpoint, so the response gets Vary and the configured headers. */
+    bool known;
+    bool counted;          /* The request was charged to the rate limits (http_limit.c). */
+    bool bad_query;        /* The query has a malformed escape or too many parameters. */
+    bool gzip;             /* The client accepts gzip. */
+    struct buffer headers; /* Complete header lines from http_add_header. */
+    size_t headers_before; /* Size of `headers` before the read first ran. */
+    char *text;            /* Storage for the parameter array and the decoded path and query. */
     size_t text_bytes;
-    uint64_t start_ns;        /* http_timing.c: by uv_hrtime; 0: not timed */
-    struct http_token *token; /* http_acl.c: a reference; NULL: ACLs are off */
-    /* http_write.c */
+    uint64_t start_ns; /* Start time from uv_hrtime, or 0 if the request is not timed. */
+    /* Reference to the request's token. NULL if ACLs are disabled or the secret is malformed. */
+    struct http_token *token;
+    /* Used by http_write.c. */
     void (*write_done)(struct http_request *request, const struct command_result *result);
-    /* http_read.c */
+    /* Used by http_read.c. */
     struct http_read_spec spec;
-    union {                                          /* never both at once */
-        struct http_watch watches[HTTP_WATCHES_MAX]; /* parked */
-        struct replica_read read;                    /* asking for freshness */
+    union { /* The phase determines which member is in use. */
+        struct http_watch watches[HTTP_WATCHES_MAX]; /* HTTP_PHASE_PARKED and HTTP_PHASE_STREAM */
+        struct replica_read read;                    /* HTTP_PHASE_READ */
         TAILQ_ENTRY(http_conn) woken;
     } wait;
     enum replica_consistency consistency;
-    bool parsed;    /* http_parse_common has run */
-    bool timed_out; /* the waiting time is over: answer with what there is */
-    bool changed;   /* what it watches changed while its listing was read */
-    bool put_off;   /* queued with the woken requests though it did not wait: read_put_off */
-    struct http_stream *stream; /* http_stream.c: owned */
-    struct http_relay *relay;   /* http_relay.c: owned */
+    bool parsed;    /* http_parse_common has succeeded. */
+    bool timed_out; /* The wait time has expired, so the current result must be sent. */
+    bool changed;   /* A watched key changed while the listing was being read. */
+    bool put_off;   /* read_put_off deferred the request to the queue of woken requests. */
+    struct http_stream *stream; /* Owned; see http_stream.c. */
+    struct http_relay *relay;   /* Owned; see http_relay.c. */
     uint64_t min_index;
     uint64_t wait_ms;
 };
 
 enum http_conn_state {
-    HTTP_CONN_HEAD,   /* collects a request's head; idle while nothing of it has come */
-    HTTP_CONN_BODY,   /* collects its body */
-    HTTP_CONN_BUSY,   /* the request is being answered */
-    HTTP_CONN_WRITE,  /* the answer did not fit the socket's buffer */
-    HTTP_CONN_DRAIN,  /* answered before its body was read; drops the rest of it */
-    HTTP_CONN_LINGER, /* last answer sent, write side closed; drops what comes until the client
-                         closes */
-    HTTP_CONN_CLOSED, /* stream_close was called */
+    HTTP_CONN_HEAD,  /* Reading the head of a request, or idle if none of it has arrived. */
+    HTTP_CONN_BODY,  /* Reading the request body. */
+    HTTP_CONN_BUSY,  /* The request is being handled. */
+    HTTP_CONN_WRITE, /* Waiting to write a response that did not fit in the socket buffer. */
+    HTTP_CONN_DRAIN, /* Discarding the rest of a body after an early response. */
+    /* The last response was sent and the write side is closed. Input is discarded until the client
+     * closes. */
+    HTTP_CONN_LINGER,
+    HTTP_CONN_CLOSED, /* stream_close has been called. */
 };
 
-/* The connections of one client address, and what they use. */
+/* The resources that all connections from one client address use together. */
 struct http_client {
     struct http_client *next;
-    unsigned count;            /* of connections */
-    unsigned stream_snapshots; /* http->stream_snapshots that they hold */
+    unsigned count;            /* Number of connections. */
+    unsigned stream_snapshots; /* This client's share of http->stream_snapshots. */
     uint64_t stream_copied_bytes;
-    unsigned char address[16]; /* an IPv4 address has the first four bytes */
+    unsigned char address[16]; /* An IPv4 address occupies the first four bytes. */
 };
 
 #define HTTP_CONN_MAGIC 0x48434f4eU
@@ -139,58 +179,62 @@ struct http_conn {
     enum http_conn_state state;
     struct http_server *http;
     struct http_conn *next, *previous;
-    struct http_client *client; /* NULL: the address is not known */
-    struct http_agent *agent;   /* the client agent that it is a channel of, for one request; NULL:
-                                   it came to the HTTP port */
-    void *call; /* the state of the agent's dialect, for any number of requests; NULL: it speaks
-                   HTTP */
+    struct http_client *client; /* NULL if the address is unknown. */
+    /* The agent that forwards requests over this connection or channel. NULL for a connection to
+     * the HTTP port. */
+    struct http_agent *agent;
+    /* State of the agent's protocol adapter, which lasts across requests. NULL if the peer speaks
+     * HTTP. */
+    void *call;
 
-    /* Input. `in` starts with the first byte of the current request; bytes that come while it is
-     * being answered go to `ahead`, since the request's slices point into `in`. */
+    /* Input buffers. `in` starts at the first byte of the current request. Bytes that arrive while
+     * the request is being handled go to `ahead`, because growing `in` would invalidate the
+     * request's slices. */
     struct buffer in;
     struct buffer ahead;
-    size_t scanned;           /* bytes of `in` without the blank line */
-    size_t head_bytes;        /* size of the head with its blank line */
-    size_t body_bytes;        /* of the body that have come; it follows the head in `in` */
-    size_t raw_bytes;         /* of the body as it was sent, with chunk headers */
-    size_t rate_bytes;        /* of these since the time-out was renewed */
-    size_t end;               /* where the current request ends in `in`, once it is complete */
-    struct http_spool *spool; /* where the body goes; NULL: into `in` */
-    struct http_file *file;   /* where the answer comes from; NULL: memory */
-    uint64_t slot_ms;         /* when the transfer of either began, by uv_now */
+    size_t scanned;    /* Bytes of `in` already searched for the end of the head. */
+    size_t head_bytes; /* Size of the head, including the blank line. */
+    size_t body_bytes; /* Body bytes received so far. The body follows the head in `in`. */
+    size_t raw_bytes;  /* Body bytes received so far, including chunk headers. */
+    size_t rate_bytes; /* Body bytes received since the timeout was last restarted. */
+    size_t end;        /* Offset in `in` at which the current request ends, once it is complete. */
+    struct http_spool *spool; /* Receives the request body. If NULL, the body stays in `in`. */
+    struct http_file *file;   /* Source of the response body, or NULL if the body is in memory. */
+    uint64_t slot_ms;         /* When the transfer to `spool` or from `file` began (uv_now). */
     llhttp_t parser;
-    bool complete;      /* the whole request has been read */
-    bool eof;           /* the client has closed its side */
-    bool paused;        /* reading has stopped: `ahead` is full */
-    bool addressed;     /* a channel: the address of the agent's client was read */
-    bool stream_closed; /* on_close was called */
+    bool complete;      /* The whole request has been read. */
+    bool eof;           /* The client has closed its write side. */
+    bool paused;        /* Reading is paused, for example because `ahead` is full. */
+    bool addressed;     /* On a channel, the original client's address has been read. */
+    bool stream_closed; /* The stream's on_close has been called. */
 
     /* The current request. */
     char method[HTTP_METHOD_BYTES_MAX + 1];
     bool http_1_0;
     bool keep_alive;
     bool expects_continue;
-    bool close_after; /* close when the current answer is out */
-    bool no_body;     /* HEAD: the answer's header only */
-    unsigned entered; /* calls of http_conn_enter: the next request waits until they return */
-    struct slice url; /* raw target, valid during dispatch */
+    bool close_after; /* Close the connection after the current response. */
+    bool no_body;     /* The method is HEAD, so the response has no body. */
+    unsigned entered; /* Nesting depth of http_conn_enter. The next request waits until it is 0. */
+    struct slice url; /* The raw request target. Valid during dispatch. */
     struct http_request request;
     struct http_request_private private;
 
-    /* Deadline, in http->deadlines. */
+    /* The connection's deadline and its position in the heap http->deadlines. */
     uint64_t deadline_ms;
-    uint64_t heap_key_ms; /* order in the heap, <= deadline_ms: see http_server.c */
-    size_t heap_at;       /* SIZE_MAX: not in the heap */
-    size_t write_queued;  /* bytes unsent when the write deadline was set */
+    uint64_t heap_key_ms; /* Sort key in the heap, at most deadline_ms. See http_server.c. */
+    size_t heap_at;       /* Index in the heap, or SIZE_MAX if the connection is not in it. */
+    size_t write_queued;  /* Unsent bytes at the time when the write deadline was set. */
 
-    struct stream stream; /* Last: a channel's is shorter (STREAM_CHANNEL_BYTES). */
+    /* Must be last, because a channel allocates only STREAM_CHANNEL_BYTES for it. */
+    struct stream stream;
 };
 
-/* A long listing: http_stream.c. */
+/* The stages of a long listing. See http_stream.c. */
 enum http_stream_state {
-    HTTP_STREAM_QUEUED,  /* waits for a snapshot */
-    HTTP_STREAM_COLLECT, /* encodes into memory: the listing may be short */
-    HTTP_STREAM_INDEX,   /* the listing is long: reads on for its index */
+    HTTP_STREAM_QUEUED,  /* Waiting for a store snapshot. */
+    HTTP_STREAM_COLLECT, /* Encoding into memory, in case the listing turns out to be short. */
+    HTTP_STREAM_INDEX,   /* The listing is long. Reading ahead to compute its index. */
     HTTP_STREAM_SEND,
 };
 
@@ -199,21 +243,22 @@ struct http_stream {
     struct http_request *request;
     struct replica_freshness freshness;
     enum http_stream_state state;
-    bool waits;  /* for the client to take the last piece */
-    bool copies; /* the client stalls: the rest is copied into `body` */
-    bool last;   /* the last piece was sent */
+    bool waits;  /* Waiting for the client to read the previous chunk. */
+    bool copies; /* The client has stalled, so the rest is being buffered in `body`. */
+    bool last;   /* The final chunk has been sent. */
     bool txn_open;
     struct store_txn txn;
-    uint64_t sent_bytes; /* since the last tick */
+    uint64_t sent_bytes; /* Bytes sent since the last stall check. */
     unsigned stalled_ms;
     uint64_t copied_bytes;
     struct http_piece piece;
-    struct http_piece scout; /* reads ahead of `piece` for the index */
-    struct buffer body;      /* what was encoded, but not sent */
-    struct http_gzip *gzip;  /* owned; NULL: the answer is not compressed */
-    struct http_body *whole; /* instead of `body`, the whole answer, a reference */
-    size_t taken;            /* bytes of either that were compressed */
-    struct buffer packed;    /* what was compressed, but not sent */
+    struct http_piece scout; /* Reads ahead of `piece` to compute the index. */
+    struct buffer body;      /* Encoded output that has not been sent yet. */
+    struct http_gzip *gzip;  /* Owned. NULL if the response is not compressed. */
+    /* If set, a reference to a complete response body that replaces `body`. */
+    struct http_body *whole;
+    size_t taken;         /* Bytes of `body` or `whole` that have been compressed. */
+    struct buffer packed; /* Compressed output that has not been sent yet. */
 };
 
 struct http_agent;
@@ -221,173 +266,181 @@ TAILQ_HEAD(http_conn_list, http_conn);
 TAILQ_HEAD(http_stream_list, http_stream);
 TAILQ_HEAD(http_follow_list, http_follow);
 
-/* The answer of the request that was woken last, for others that asked for the same. Valid while
- * there are woken requests, and the store has not changed. */
+/* The response to the most recently woken request, cached for identical requests. It is valid while
+ * the queue of woken requests is not empty and the store has not changed. */
 struct http_shared {
     bool kept;
-    bool is_long; /* there is no body: the listing is long, and each request gets a stream */
-    uint64_t applied_index; /* of the store when it was read */
+    /* The result is a long listing. No body is cached, and each request is streamed. */
+    bool is_long;
+    uint64_t applied_index; /* The store's applied index when the result was read. */
     int (*run)(struct http_request *request, struct store_txn *txn,
                struct http_read_result *result);
     int (*piece)(struct http_request *request, struct store_txn *txn, struct http_piece *piece);
     struct buffer identity;
     struct buffer headers;
     struct http_body *body;
-    struct http_read_result result; /* its body is empty */
+    struct http_read_result result; /* result.body is empty; the content is in `body`. */
 };
 
 enum { HTTP_ROUTE_SLOTS = 509 };
 
 struct http_server {
     struct http_options options;
-    const struct http_route *routes[HTTP_ROUTE_SLOTS]; /* options.routes, hashed by path */
-    uv_loop_t *loop;                                   /* of the options, as all below it */
+    const struct http_route *routes[HTTP_ROUTE_SLOTS]; /* Hash table of options.routes, by path. */
+    uv_loop_t *loop;                                   /* Copied from options.loop. */
     struct stream_listener listeners[HTTP_LISTENERS_MAX];
     size_t listener_count;
-    size_t plain_count; /* the first ones; the others are for HTTPS */
+    size_t plain_count; /* Number of plain HTTP listeners. The HTTPS listeners follow them. */
     struct http_conn *conns;
     size_t conn_count;
     struct http_client *clients[256];
-    struct http_client nobody; /* clients of unknown address */
+    struct http_client nobody; /* Stands for all clients whose address is unknown. */
     struct buffer spares[HTTP_SPARE_BUFFERS_MAX];
     size_t spare_count;
-    struct buffer out;        /* the head of an answer is composed here, with a short body */
-    struct buffer packed;     /* a body in one go is compressed here */
-    struct buffer body;       /* reads put their result here */
-    struct buffer command;    /* commands are encoded here */
-    unsigned char sender[16]; /* the last address that http_evidence has written, */
-    char sender_text[INET6_ADDRSTRLEN]; /* and its text */
-    struct store_txn txn;               /* of all reads, reset in between */
+    struct buffer out;        /* Scratch buffer for a response head and a short body. */
+    struct buffer packed;     /* Scratch buffer for a body that is compressed in a single call. */
+    struct buffer body;       /* Scratch buffer for the result of a read. */
+    struct buffer command;    /* Scratch buffer for encoding commands. */
+    unsigned char sender[16]; /* The address that http_evidence formatted last. */
+    char sender_text[INET6_ADDRSTRLEN]; /* The text form of `sender`. */
+    struct store_txn txn;               /* Shared by all reads, and reset after each. */
     bool txn_open;
     struct http_gzip_pool gzip;
-    uint64_t gzip_turn_ms;                      /* by uv_now: the turn that compressed last, */
-    uint64_t gzip_turn_ns;                      /* and for how long it did */
-    uint64_t listing_turn_ms;                   /* by uv_now: the turn that began listings last, */
-    uint64_t listing_turn_ns;                   /* and for how long it did */
-    unsigned archives;                          /* spools in use: HTTP_ARCHIVES_MAX */
-    unsigned saves;                             /* files that are made or sent: HTTP_SAVES_MAX */
-    uint64_t cached[HTTP_CACHED_MAX];           /* hashes of ?cached requests */
-    struct rate_bucket requests, reads, writes; /* of options.limits */
-    struct http_timing *timings;                /* http_timing.c: owned; NULL: none yet */
-    struct buffer response_headers;             /* of the options, as lines */
+    uint64_t gzip_turn_ms;    /* uv_now of the last loop iteration that compressed a response. */
+    uint64_t gzip_turn_ns;    /* Time spent compressing in that iteration. */
+    uint64_t listing_turn_ms; /* uv_now of the last loop iteration that started a listing. */
+    uint64_t listing_turn_ns; /* Time spent starting listings in that iteration. */
+    unsigned archives;        /* Number of spools in use, up to HTTP_ARCHIVES_MAX. */
+    unsigned saves;           /* Number of files being created or sent, up to HTTP_SAVES_MAX. */
+    uint64_t cached[HTTP_CACHED_MAX];           /* Hashes of recent ?cached requests. */
+    struct rate_bucket requests, reads, writes; /* Token buckets for options.limits. */
+    struct http_timing *timings;    /* Owned, and NULL until first used. See http_timing.c. */
+    struct buffer response_headers; /* options.response_headers, formatted as header lines. */
     char date[40];
     int64_t date_s;
     uint64_t random;
 
-    /* The connections with a deadline, a heap ordered by heap_key_ms, and the timer of the
-     * first. */
+    /* A min-heap of the connections that have a deadline, ordered by heap_key_ms, and a timer for
+     * the earliest one. */
     uv_timer_t timer;
     struct http_conn **deadlines;
     size_t deadline_count, deadline_capacity;
     uint64_t timer_due_ms;
 
-    /* http_turn.c: active while there are woken requests, or streams that can go on. */
+    /* The idle handle is active while woken requests or listings have work to do. See
+     * http_turn.c. */
     uv_idle_t idle;
     struct http_conn_list woken;
     struct http_shared shared;
-    struct http_stream_list streams; /* that read from a snapshot, or have their rest in memory */
-    struct http_stream_list streams_queued; /* that wait for a snapshot */
+    struct http_stream_list streams;        /* Listings that are being read or sent. */
+    struct http_stream_list streams_queued; /* Listings that wait for a store snapshot. */
     size_t stream_snapshots;
     uint64_t stream_copied_bytes;
-    uv_timer_t stream_timer; /* checks for stalled clients, while there are streams */
+    uv_timer_t stream_timer; /* Checks for stalled clients while there are listings. */
     struct http_follow_list follows;
 
-    /* http_acl.c */
-    struct http_token *tokens[HTTP_TOKENS_MAX]; /* that were used last; references */
-    struct watch tokens_watch;                  /* of tokens, policies and roles in the store */
+    /* Used by http_acl.c. */
+    struct http_token *tokens[HTTP_TOKENS_MAX]; /* Token cache. Each entry holds a reference. */
+    struct watch tokens_watch; /* Watches the tokens, policies and roles in the store. */
     bool tokens_watched;
-    uint64_t tokens_seed;        /* of their hash */
-    struct rate_bucket failures; /* of requests, that are logged */
+    uint64_t tokens_seed;        /* Hash seed for the token cache. */
+    struct rate_bucket failures; /* Limits the rate at which failed requests are logged. */
 
-    /* http_agents.c */
+    /* Used by http_agents.c. */
     bool serves_agents;
     uv_timer_t agents_timer;
-    unsigned leaderless_s; /* for how long this server has not known a leader */
-    struct port *port;     /* NULL: takes no more of them */
+    unsigned leaderless_s; /* Seconds for which this server has not known a leader. */
+    struct port *port;     /* NULL if client agents are not being accepted. */
     struct mux_conns mux_conns;
     LIST_HEAD(, http_agent) agents;
 
     bool draining;
     uint64_t drain_deadline_ms;
-    uint64_t drain_idle_ms; /* when connections without a request are closed */
+    uint64_t drain_idle_ms; /* The time at which a draining server closes idle connections. */
     uv_timer_t drain_timer;
     void (*drain_done)(void *context);
     void *drain_context;
     bool freed;
-    unsigned handles; /* listeners, timers and workers that are not closed */
+    unsigned handles; /* Number of listeners, timers and worker jobs that are still open. */
 };
 
 /* --- http_conn.c --- */
-/* The answer was sent, or dropped: goes on with the next request. */
+/* Moves on to the next request after a response has been sent or discarded. */
 void http_conn_answered(struct http_conn *conn);
-/* Sends `head` and `body` (NULL: none). What the socket does not take is kept: a copy of the head,
- * a reference to the body. Then goes on with the next piece of the answer, or the next request. */
+/* Sends `head` and `body`, which may be NULL. If the socket does not accept everything, queues a
+ * copy of the head and a reference to the body. Once both are sent, continues with the next chunk
+ * of the response or with the next request. */
 void http_conn_send(struct http_conn *conn, struct slice head, struct http_body *body);
-/* Takes the bytes over. NULL: no memory, nothing was taken. */
+/* Moves `bytes` into a new body with one reference. If memory runs out, returns NULL and leaves
+ * `bytes` unchanged. */
 struct http_body *http_body_new(struct buffer *bytes);
 struct http_body *http_body_ref(struct http_body *body);
-void http_body_unref(struct http_body *body); /* NULL is accepted */
+void http_body_unref(struct http_body *body); /* Accepts NULL. */
 void http_conn_set_deadline(struct http_conn *conn, uint64_t after_ms);
-/* The answer is composed: frees what the request and its handler keep. */
+/* Frees the state of the request and of its handler, once the response has been composed. */
 void http_request_finish(struct http_request *request);
-/* Frees head and body, which a waiting request does not need. */
+/* Frees the request's head and body, which a waiting request does not need. */
 void http_conn_shrink(struct http_conn *conn);
 uint64_t http_random(struct http_server *http);
-/* Takes bytes as if they had been read: for fuzzing. */
+/* Processes `bytes` as if they had been read from the socket. Used for fuzzing. */
 void http_conn_feed(struct http_conn *conn, struct slice bytes);
-/* A connection without a socket; as long as it has none, answers go nowhere: for fuzzing. */
+/* Creates a connection that has no socket yet, or returns NULL if memory runs out. Without a
+ * socket, responses are discarded, which the fuzzers rely on. */
 struct http_conn *http_conn_new(struct http_server *http);
-/* Ends a connection that never got a socket. */
+/* Closes and frees a connection that never had a socket. */
 void http_conn_discard(struct http_conn *conn);
-/* One that will be a channel of a client agent. NULL: no memory. */
+/* Creates a connection for a channel from a client agent. Returns NULL if memory runs out. */
 struct http_conn *http_conn_new_channel(struct http_server *http);
-/* Port of the first listener, 0 without one: tests listen on port 0. */
+/* Returns the port of the first listener, or 0 if there is none. Tests need it because they listen
+ * on port 0. */
 uint16_t http_server_port(const struct http_server *http);
 
-/* Whether the request waits for something to happen. If its client closes its side, it is taken to
- * be gone. */
+/* Returns true if the request is in a long wait, such as a blocking query. A half-close by the
+ * client then counts as a disconnect. */
 bool http_conn_sleeps(const struct http_conn *conn);
-/* Whether no request follows the current one: the client has closed its side. */
+/* Returns true if the client has closed its write side and sent no further request. */
 bool http_conn_ends(const struct http_conn *conn);
 /* Whether the request has "Expect: 100-continue" and its body has not been read. A final response
  * must then close the connection: the client may or may not send the body, so the start of the
  * next request is unknown (RFC 9110 10.1.1). */
 bool http_conn_body_is_uncertain(const struct http_conn *conn);
-/* Closes it at once; a request that waits is cancelled. */
+/* Closes the connection immediately and cancels any pending request. */
 void http_conn_close(struct http_conn *conn);
-/* Closes it after the queued answer was written, and the input that still comes was dropped. */
+/* Closes the connection gracefully after its last response, discarding any further input. */
 void http_conn_linger(struct http_conn *conn);
-/* Frees it if nothing refers to it any more. */
+/* Frees the connection if nothing refers to it any more. */
 void http_conn_maybe_free(struct http_conn *conn);
-/* The answer was written: gets ready for the next request, or closes. */
+/* Prepares for the next request after a response. Closes the connection if the server is
+ * draining. */
 void http_conn_next(struct http_conn *conn);
-/* Stops reading, without a deadline, until http_conn_resume. */
+/* Stops reading and clears the deadline until http_conn_resume is called. */
 void http_conn_pause(struct http_conn *conn);
 void http_conn_resume(struct http_conn *conn);
-/* Drops the first `cut` bytes of the input. */
+/* Discards the first `cut` bytes of the input. */
 void http_conn_shift(struct http_conn *conn, size_t cut);
-/* For stream_accept; the host is the connection. */
+/* Stream handlers for stream_accept. Their context is the http_conn. */
 extern const struct stream_handlers http_stream_handlers;
 
 /* --- http_parse.c --- */
-/* Parses and answers requests until one has to wait, or more input is needed. */
+/* Parses and handles requests until one has to wait or more input is needed. */
 void http_conn_advance(struct http_conn *conn);
-/* Answers malformed input with a status and a text, and closes the connection after it. */
+/* Responds to malformed input with `status` and `text`, and then closes the connection. */
 void http_conn_refuse(struct http_conn *conn, int status, const char *text);
 
 /* --- http_server.c --- */
-/* The client has one connection fewer. */
+/* Decrements the client's connection count, and frees the client at zero. Accepts NULL. */
 void http_client_put(struct http_server *http, struct http_client *client);
-/* The connection has no deadline any more. */
+/* Removes the connection from the deadline heap. */
 void http_deadline_remove(struct http_server *http, struct http_conn *conn);
 /* Frees the server if nothing refers to it any more. */
 void http_server_maybe_free(struct http_server *http);
-/* Gives a buffer to the stock, and takes one from it. */
+/* Returns a buffer's memory to the pool, or frees it if the pool cannot use it. */
 void http_spare_give(struct http_server *http, struct buffer *buffer);
+/* Gives an unallocated buffer memory from the pool, if the pool has any. */
 void http_spare_take(struct http_server *http, struct buffer *buffer);
 
 /* --- http_request.c --- */
-/* What we read from the head ourselves, beside llhttp. */
+/* The header information that http_head_check extracts independently of llhttp. */
 struct http_head {
     unsigned hosts;
     unsigned headers;
@@ -397,198 +450,212 @@ struct http_head {
     bool chunked;
     struct slice expect;
     bool has_expect;
-    bool close, keep_alive; /* tokens of Connection */
-    bool bare_lf;           /* a line that ends in LF alone */
+    bool close, keep_alive; /* Tokens found in the Connection header. */
+    bool bare_lf;           /* At least one line ends in LF without CR. */
     bool has_accept_encoding;
-    bool gzip; /* asked for in the first such line */
+    bool gzip; /* The first Accept-Encoding header accepts gzip. */
 };
-/* Checks the lines of a whole head (the first is the request line), stricter than
- * the parser: no bare CR, NUL, folded line or blank before a colon, so that no two parsers can see
- * two different requests in it. Returns 0, or the status to refuse it with and a text. */
+/* Validates a complete head, including the request line, more strictly than llhttp does. It rejects
+ * bare CRs, NULs, folded lines and spaces before a colon, so that a proxy cannot parse the same
+ * bytes as a different request. Returns 0, or an error status with its message in `*text`. */
 int http_head_check(struct slice lines, struct http_head *out, const char **text);
-/* The text without blanks and tabs around it. */
+/* Returns `text` without leading and trailing spaces and tabs. */
 struct slice http_trim(struct slice text);
-/* Decodes the target into path and parameters. 0, 400 (bad escape in the path, or no path), or 500
- * for lack of memory. A bad escape in the query is remembered in private->bad_query. */
+/* Decodes the request target into path and parameters. Returns 0, 400 if the path is missing or
+ * malformed, or 500 if memory runs out. A malformed query only sets private->bad_query. */
 int http_request_parse_target(struct http_request *request, struct slice target);
 bool http_path_printable(struct slice path);
-/* Go's path.Clean, with a trailing slash kept. Appends to `out`. */
+/* Appends `path` to `out`, cleaned as by Go's path.Clean but keeping a trailing slash. */
 void http_path_clean(struct buffer *out, struct slice path);
 
 /* --- http_acl.c --- */
-/* Fills request->caller with what is known here and now. */
+/* Fills request->caller from the token cache or the local store, without asking another server. */
 void http_acl_identify(struct http_request *request);
-/* Refuses what can be refused before a body is read. False: it has answered. */
+/* Runs the access checks that do not need the body. Returns false if it has responded. */
 bool http_acl_check(struct http_request *request);
-/* Calls the route's handler if the caller may have that: at once, or when the leader, or a client
- * agent's server, has been asked. */
+/* Calls the route's handler if the caller is authorized. It may first have to wait for the leader
+ * or, on a client agent, for a server to resolve the token. */
 void http_acl_dispatch(struct http_request *request);
-/* The request is over. */
+/* Releases the request's reference to its token. */
 void http_acl_release(struct http_request *request);
 void http_acl_close(struct http_server *http);
 
 /* --- http_limit.c --- */
-/* Whether an agent answers the path by itself, for itself. */
+/* Returns true if the path is agent-local, which means that every agent serves it from its own
+ * state. */
 bool http_is_local(struct slice path);
-/* Whether options.limits let the request pass; answers it if not. */
+/* Applies the rate limits. If the request exceeds one, responds and returns false. */
 bool http_limit_check(struct http_request *request);
-/* The request is refused after all: strangers must not use up the rates. */
+/* Refunds a denied request to the rate limits, so that unauthorized clients cannot exhaust them. */
 void http_limit_refund(struct http_request *request);
 
 /* --- http_routes.c --- */
 const struct http_route *http_route_find(const struct http_server *http, struct slice path);
-/* Borrows the tables, as http_options.routes. Of two endpoints with one path the first counts. */
+/* Sets the route tables, which are borrowed (see http_options.routes). If two routes have the same
+ * path, the first one wins. */
 void http_routes_set(struct http_server *http, const struct http_route *const *tables);
-/* Finds the endpoint, and makes all checks that need no body. False: it has answered. */
+/* Finds the route and runs all checks that do not need the body. Returns false if it has
+ * responded. */
 bool http_route_check(struct http_request *request);
 void http_route_dispatch(struct http_request *request);
-/* The largest body that the endpoint accepts. */
+/* Returns the maximum body size that the request's endpoint accepts, in bytes. */
 uint64_t http_route_body_max(const struct http_request *request);
-/* Before the body is read: gets a spool for an endpoint that needs one. False: too many are in use,
- * and it has answered. */
+/* Creates a spool before the body is read, if the endpoint needs one. If no slot or memory is
+ * available, responds and returns false. */
 bool http_archive_admit(struct http_request *request);
 /* Frees the connection's spool, if it has one. */
 void http_archive_release(struct http_conn *conn);
 void http_reply_too_large(struct http_request *request, uint64_t bytes);
 
 /* --- http_reply.c --- */
-/* As http_reply_buffer, with a body that others may send too; NULL: none. Borrows the caller's
- * reference. */
+/* Like http_reply_buffer, with a body that several responses may share. `body` may be NULL. The
+ * caller keeps its reference. */
 void http_reply_body(struct http_request *request, int status, const char *content_type,
                      const struct http_meta *meta, struct http_body *body);
-/* Composes the head of an answer whose length is not known into http->out: chunked, or until the
- * connection closes for a client of HTTP/1.0. */
+/* Writes the head of a response of unknown length to http->out. The body will be chunked or, for an
+ * HTTP/1.0 client, will end when the connection closes. */
 void http_reply_open(struct http_request *request, int status, const char *content_type,
                      const struct http_meta *meta);
 void http_reply_redirect(struct http_request *request, struct slice location);
-/* Refuses malformed input; the connection closes after it. */
+/* Sends an error response for malformed input. The connection closes afterwards. */
 void http_reply_refuse(struct http_conn *conn, int status, const char *text);
 
 /* --- http_read.c --- */
-/* Opens or renews http->txn, which all reads use one after the other. The caller resets it
- * (store_read_reset) before it returns. */
+/* Opens or renews http->txn, the transaction that all reads share. The caller must call
+ * store_read_reset before it returns. Returns 0 or a store error. */
 int http_read_txn(struct http_server *http);
 void http_read_cancel(struct http_request *request);
-/* The waiting time of a parked request is over, or the server stops: answers with what there is. */
+/* Completes a parked blocking query with the current result, because its wait time has expired or
+ * the server is shutting down. */
 void http_read_expire(struct http_request *request);
 
-/* Watches what the request waits for. False: no memory. */
+/* Registers the request's watches. Returns false if memory runs out. */
 bool http_read_watch(struct http_request *request);
 void http_read_unwatch(struct http_request *request);
-/* Reads again after a change, in the request's turn. */
+/* Repeats the read of a request that has reached the front of the queue of woken requests. */
 void http_read_woken(struct http_request *request);
-/* Begins to wait; http_read_watch has been called. */
+/* Parks a blocking query. http_read_watch must have been called. */
 void http_read_park(struct http_request *request);
-/* Answers with a whole result. */
+/* Responds with a complete result. */
 void http_read_reply(struct http_request *request, struct http_read_result *result,
                      const struct replica_freshness *freshness);
 
 /* --- http_turn.c --- */
 void http_turn_init(struct http_server *http);
 void http_turn_close(struct http_server *http, uv_close_cb closed);
-/* There are woken requests, or streams that can go on. */
+/* Schedules the processing of woken requests and runnable listings. */
 void http_turn_start(struct http_server *http);
-/* There is a stream whose client may stall. */
+/* Starts the periodic check for stalled clients, unless it is already running. */
 void http_turn_tick(struct http_server *http);
 /* Queues a request that a change has woken. */
 void http_wake_add(struct http_request *request);
 void http_wake_remove(struct http_request *request);
-/* Whether http->shared is the answer to this request, too. */
+/* Returns true if http->shared is also the response to this request, and then adds its headers to
+ * the request. */
 bool http_shared_find(struct http_request *request);
-/* Keeps an answer for other woken requests. `body` may be NULL. */
+/* Caches a response for other woken requests. `body` may be NULL. */
 void http_shared_keep(struct http_request *request, const struct http_read_result *result,
                       struct http_body *body);
-/* Keeps only that the answer is a long listing. */
+/* Caches only the fact that the result is a long listing. */
 void http_shared_keep_long(struct http_request *request);
 
 /* --- http_stream.c --- */
-/* Answers with a listing, read and sent in pieces: spec.piece. */
+/* Responds with a listing that spec.piece reads in chunks. */
 void http_stream_start(struct http_request *request, const struct replica_freshness *freshness);
 void http_stream_cancel(struct http_request *request);
-/* Sends a whole answer, compressed piece by piece. True: the stream ends the request. False:
- * nothing was done, and the caller sends the answer as it is. */
+/* Sends a complete body, compressing it incrementally. Returns true if it has taken over the
+ * request. Returns false if it did nothing, in which case the caller sends the body
+ * uncompressed. */
 bool http_stream_pack(struct http_request *request, int status, const char *content_type,
                       const struct http_meta *meta, struct http_body *body);
-/* The client has taken the last piece. */
+/* Called when the previous chunk has been written to the client. */
 void http_stream_sent(struct http_conn *conn);
 bool http_stream_can_step(const struct http_stream *stream);
-/* The queued stream that gets the next snapshot; NULL: none queues, or no snapshot is left. */
+/* Returns the queued listing that gets the next store snapshot, or NULL if the queue is empty or no
+ * snapshot is available. */
 struct http_stream *http_stream_next(struct http_server *http);
-/* Goes on for a bounded time; may free the stream. */
+/* Does a bounded amount of work on the listing. It may free `stream`. */
 void http_stream_step(struct http_stream *stream);
-/* Called every HTTP_STREAM_TICK_MS: checks whether the client stalls. */
+/* Checks whether the client has stalled. Called every HTTP_STREAM_TICK_MS. */
 void http_stream_tick(struct http_stream *stream);
 
 /* --- http_follow.c --- */
 void http_follow_end_all(struct http_server *http);
 
 /* --- http_relay.c --- */
-/* On a client agent: whether a server answers the request. */
+/* Returns true, and sets the request's route, if this client agent forwards the request to a
+ * server. */
 bool http_relay_takes(struct http_request *request);
-/* Before the body is read: hands on a request whose body is too long to be kept. False: it has been
- * answered. */
+/* Starts forwarding a request whose body is too large to buffer, before that body is read. Returns
+ * false if it has responded with an error. */
 bool http_relay_begin(struct http_request *request);
-/* A piece of such a body; all that has come now; and its end. */
+/* Forwards the next part of such a body. */
 void http_relay_add(struct http_conn *conn, const char *data, size_t size);
+/* Pauses reading if the server cannot accept more of the body yet. */
 void http_relay_step(struct http_conn *conn);
+/* Marks the end of the forwarded body. */
 void http_relay_end(struct http_conn *conn);
-/* The client has taken what it was sent. */
+/* Called when the forwarded response bytes have been written to the client. */
 void http_relay_sent(struct http_conn *conn);
-/* This agent stops: asks for what a waiting client can be told now. */
+/* Makes a forwarded blocking query return promptly, because this agent is shutting down. */
 void http_relay_hurry(struct http_conn *conn);
 
 /* --- http_agents.c --- */
-/* Cuts the address of the agent's client off the first bytes. False: more must come, or the
- * connection was closed. */
+/* Removes the original client's address from the start of a channel's input. Returns false if more
+ * input is needed or the connection was closed. */
 bool http_agent_take_address(struct http_conn *conn);
-/* The connection is about to be freed. */
+/* Releases the connection's agent and adapter state before the connection is freed. */
 void http_agent_forget(struct http_conn *conn);
-/* Takes no new requests. */
+/* Stops accepting client agents, and tells the connected ones not to send new requests. */
 void http_agents_drain(struct http_server *http);
 void http_agents_close(struct http_server *http);
 
 /* --- http_file.c --- */
-/* Takes `fd` over on success. NULL: no memory. */
+/* Takes ownership of `fd` on success. Returns NULL if memory runs out. */
 struct http_file *http_file_new(struct http_conn *conn, int fd, uint64_t bytes);
-/* The client has taken the last piece of the file. */
+/* Called when the previous chunk of the file has been written to the client. */
 void http_file_sent(struct http_conn *conn);
-/* How many bytes were read. */
+/* Returns the number of bytes read from the file so far. */
 uint64_t http_file_read_bytes(const struct http_file *file);
-/* Frees it when no worker reads any more. NULL is accepted. */
+/* Closes and frees the file, after any read in progress has finished. Accepts NULL. */
 void http_file_free(struct http_file *file);
 
 /* --- http_spool.c --- */
-/* For the body of the connection's request, which is about to come. NULL: no memory. */
+/* Creates a spool for the body of the current request. Returns NULL if memory runs out. */
 struct http_spool *http_spool_new(struct http_conn *conn);
-/* A part of the body has come: http_spool_add for each piece of it, then http_spool_step. */
+/* Buffers part of the body. Call http_spool_step after adding everything from one socket read. */
 void http_spool_add(struct http_spool *spool, const char *data, size_t size);
 void http_spool_step(struct http_conn *conn);
-/* The whole body has come: calls the handler when it is in the file. */
+/* Marks the end of the body. The handler is called once all of it is in the file. */
 void http_spool_end(struct http_conn *conn);
-/* Whether a worker writes. */
+/* Returns true while a worker thread is writing to the file. */
 bool http_spool_busy(const struct http_spool *spool);
 
 /* --- http_slot.c --- */
-/* All places among http->archives (else http->saves) are taken, and somebody wants one: closes a
- * connection that moves its archive too slowly, if there is one. True: there is a place now. */
+/* Tries to free a snapshot slot by closing a connection whose transfer is too slow. `archives`
+ * selects the upload slots (http->archives) or the download slots (http->saves). Returns true if it
+ * closed a connection. */
 bool http_slot_reclaim(struct http_server *http, bool archives);
 
 /* --- http_timing.c --- */
-/* The handler is about to be called; and the request is over. */
+/* Starts timing the request, unless timing has already started. */
 void http_timing_begin(struct http_request *request);
+/* Records the request's duration in the metric for its endpoint. */
 void http_timing_end(struct http_request *request);
 
-/* --- where conn->call is set (http_agents.c). After a failure the connection is closed --- */
+/* --- protocol adapters (http_agents.c): these functions close the connection on failure --- */
 
-/* Replaces the last `count` bytes of `input`, or its end, by their translation. */
+/* Replaces the last `count` bytes of `input` with their HTTP translation. A `count` of 0 signals
+ * the end of the input. Returns false on failure. */
 bool http_call_hear(struct http_conn *conn, struct buffer *input, size_t count);
-/* The translation of these bytes of the answer, maybe empty. Returns owned; NULL: a failure. */
+/* Translates part of an HTTP response. Returns an owned body, which may be empty, or NULL on
+ * failure. */
 struct http_body *http_call_say(struct http_conn *conn, struct slice head,
                                 const struct http_body *body);
-/* Ends the connections of Consul's agents as a whole: each channel that was reset before would cost
- * them a call. */
+/* Closes the multiplexed connections of Consul agents. Resetting their channels one by one instead
+ * would make one call fail for each channel. */
 void http_agents_hang_up(struct http_server *http);
-/* The answer has been sent. */
+/* Tells the adapter that the response has been sent. */
 void http_call_answered(struct http_conn *conn);
 
 #endif

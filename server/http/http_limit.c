@@ -1,7 +1,9 @@
-/* Limits requests a second: limits.rpc_rate all together, limits.request_limits reads and writes
- * each. Consul's agent counts the calls that it makes to servers. So requests that the agent
- * answers by itself do not count, nor, for request_limits, those of an operator, who may have to
- * repair something. */
+/* Request rate limits. limits.rpc_rate applies to all requests together, and limits.request_limits
+ * applies to reads and writes separately.
+ *
+ * Consul limits the RPC calls that an agent makes to the servers, so agent-local requests are
+ * exempt. Requests under /v1/operator/ are exempt from request_limits, because an operator may need
+ * them to repair the cluster. */
 
 #include "server/base/log.h"
 #include "server/http/http_internal.h"
@@ -12,7 +14,7 @@ bool http_is_local(struct slice path)
            slice_equal(path, SLICE_LITERAL("/v1/event/list"));
 }
 
-/* limits.request_limits: false when the request exceeds them, and was answered. */
+/* Applies limits.request_limits. Returns false if it has rejected the request. */
 static bool limit_check_kind(struct http_request *request)
 {
     struct http_server *http = request->conn->http;
@@ -53,7 +55,7 @@ bool http_limit_check(struct http_request *request)
     if (http_is_local(request->path)) {
         return true;
     }
-    if (request->conn->agent == NULL && /* It has limits of its own. */
+    if (request->conn->agent == NULL && /* A forwarding agent applies its own rpc_rate. */
         !rate_take(&http->requests, &http->options.limits.requests, uv_hrtime())) {
         metrics_count(http->options.metrics, METRIC_CLIENT_RPC_EXCEEDED, 1);
         http_reply_empty(request, 429);

@@ -1,8 +1,8 @@
-/* Framing: cuts a connection's input into whole requests.
+/* Splits a connection's input into requests.
  *
- * It collects a whole head first, checks it more strictly than llhttp does, and only then shows it
- * to llhttp. So the parser sees nothing that two parsers could read in two ways, and the request's
- * parts are slices of one buffer. */
+ * The complete head of a request is buffered and checked strictly before llhttp sees it. This
+ * rejects input that two parsers could interpret differently. It also means that all parts of a
+ * request are slices of one buffer. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -15,8 +15,10 @@
 #include "server/http/http_internal.h"
 
 enum {
+    /* Maximum size of the request line and headers together. */
     HEAD_BYTES_MAX = HTTP_TARGET_BYTES_MAX + HTTP_HEADERS_BYTES_MAX,
-    /* Chunk headers and extensions may take this many times the largest body. */
+    /* A chunked body, including chunk headers and extensions, may be this many times as large as
+     * the body limit. */
     CHUNK_OVERHEAD_MAX = 8,
 };
 
@@ -31,7 +33,7 @@ static int parser_on_url(llhttp_t *parser, const char *at, size_t size)
 
 static int parser_on_headers_complete(llhttp_t *parser)
 {
-    parser->upgrade = 0; /* We never switch protocols: an Upgrade header is ignored. */
+    parser->upgrade = 0; /* Ignore any Upgrade header. This server never switches protocols. */
     return 0;
 }
 
@@ -46,8 +48,8 @@ static int parser_on_body(llhttp_t *parser, const char *at, size_t size)
         http_spool_add(conn->spool, at, size);
         conn->body_bytes += size;
     } else if (conn->state == HTTP_CONN_BODY) {
-        /* Removes the chunk headers in place. The body is never longer than what was sent, so no
-         * unread byte is overwritten. */
+        /* Remove the chunk headers in place. The decoded body is never longer than the raw input,
+         * so this cannot overwrite unparsed bytes. */
         char *to = conn->in.data + conn->head_bytes + conn->body_bytes;
 
         assert(to <= at);
@@ -72,7 +74,8 @@ static const llhttp_settings_t parser_settings = {
     .on_message_complete = parser_on_message_complete,
 };
 
-/* Copies the method. NULL, or the reason to refuse the request line. */
+/* Copies the method name to conn->method. Returns NULL, or an error text if the request line is
+ * malformed. */
 static const char *conn_take_method(struct http_conn *conn, size_t *size)
 {
     const char *data = conn->in.data;
@@ -111,7 +114,7 @@ static enum http_method method_from(const char *name)
     return HTTP_METHOD_OTHER;
 }
 
-/* Feeds one line of the head, with CR LF instead of its end. */
+/* Passes one line of the head to llhttp, with its line ending replaced by CR LF. */
 static enum llhttp_errno conn_parse_line(struct http_conn *conn, const char *line, size_t size)
 {
     enum llhttp_errno rc;
@@ -123,8 +126,8 @@ static enum llhttp_errno conn_parse_line(struct http_conn *conn, const char *lin
     return rc == HPE_OK ? llhttp_execute(&conn->parser, "\r\n", 2) : rc;
 }
 
-/* Go accepts lines that end in a bare LF; llhttp does with a lenient flag, which would let more
- * pass than that. So each line is fed with the end that it should have had. */
+/* Passes the head to llhttp line by line, converting bare LFs to CR LF. Go accepts bare LFs, and
+ * llhttp's lenient flag for them would also accept other invalid input. */
 static enum llhttp_errno conn_parse_lines(struct http_conn *conn, const char *at, const char *end)
 {
     enum llhttp_errno rc = HPE_OK;
@@ -132,18 +135,18 @@ static enum llhttp_errno conn_parse_lines(struct http_conn *conn, const char *at
     while (at < end && rc == HPE_OK) {
         const char *lf = memchr(at, '\n', (size_t)(end - at));
 
-        assert(lf != NULL); /* A head ends with a line. */
+        assert(lf != NULL); /* A complete head ends with LF. */
         rc = conn_parse_line(conn, at, (size_t)(lf - at));
         at = lf + 1;
     }
-    return at == end
-               ? rc
-               : HPE_INTERNAL; /* llhttp ended the head before we did: two readings of one head. */
+    return at == end ? rc
+                     /* llhttp stopped before the end of the head, so the head is ambiguous. */
+                     : HPE_INTERNAL;
 }
 
-/* Runs llhttp over the head. It knows a fixed list of methods, but Consul answers an unknown one
- * with a 405, not a 400. So llhttp gets GET in place of the method, which changes nothing for the
- * rest. */
+/* Runs llhttp over the head. llhttp rejects unknown methods, which would cause a 400 where Consul
+ * sends a 405. It is therefore always given GET as the method, which does not affect the rest of
+ * the parsing. */
 static bool conn_parse(struct http_conn *conn, size_t method_size, bool bare_lf)
 {
     const char *at = conn->in.data + method_size;
@@ -177,7 +180,7 @@ void http_conn_refuse(struct http_conn *conn, int status, const char *text)
     http_reply_refuse(conn, status, text);
 }
 
-/* Fills the request from a complete head. 0, or the status to refuse it with. */
+/* Fills the request from a complete head. Returns 0, or the status with which to reject it. */
 static int conn_parse_head(struct http_conn *conn, struct http_head *head, const char **text)
 {
     struct http_request *request = &conn->request;
@@ -224,7 +227,7 @@ static int conn_parse_head(struct http_conn *conn, struct http_head *head, const
     request->method = method_from(conn->method);
     conn->no_body = request->method == HTTP_METHOD_HEAD;
     if (conn->no_body && head->content_length > 0) {
-        return 400; /* As Go does: a proxy might take that body for the next request. */
+        return 400; /* Reject this as Go does. A proxy might treat the body as the next request. */
     }
     request->has_content_length = head->content_lengths > 0;
     request->content_length = head->content_length;
@@ -252,8 +255,8 @@ static void conn_begin_request(struct http_conn *conn)
     conn->deadline_ms = UINT64_MAX;
 }
 
-/* Takes a whole head: refuses it, answers at once, starts to collect the body, or calls the
- * handler. */
+/* Handles a complete head. It rejects the request, responds immediately, starts reading the body,
+ * or calls the handler. */
 static void conn_take_request(struct http_conn *conn)
 {
     struct http_request *request = &conn->request;
@@ -273,7 +276,7 @@ static void conn_take_request(struct http_conn *conn)
     if (!http_route_check(request)) {
         return;
     }
-    /* Other handlers ignore the body, so they need not wait for it. */
+    /* Handlers ignore the body for all other methods, so they need not wait for it. */
     const struct http_route *route = conn->private.route;
     const bool wants_body =
         request->method == HTTP_METHOD_PUT || request->method == HTTP_METHOD_POST ||
@@ -305,16 +308,17 @@ static void conn_take_request(struct http_conn *conn)
     conn->rate_bytes = 0;
     http_conn_set_deadline(conn, HTTP_BODY_TIMEOUT_MS);
     if (conn->expects_continue && conn->in.size == conn->head_bytes &&
-        conn->private.relay == NULL) { /* Else the server says whether it wants the body. */
+        /* For a forwarded body, the server sends the 100 Continue. */
+        conn->private.relay == NULL) {
         const uv_buf_t interim = stream_part(SLICE_LITERAL("HTTP/1.1 100 Continue\r\n\r\n"));
 
-        /* 25 bytes fit into an empty socket buffer. If this fails nevertheless, the client sends
-         * its body after a time-out of its own, or leaves. */
+        /* These 25 bytes fit in an empty socket buffer. If the write fails anyway, the client sends
+         * the body after its own timeout or disconnects. */
         (void)stream_try_write(&conn->stream, &interim, 1);
     }
 }
 
-/* Looks for the blank line that ends the head. False: it has not come yet. */
+/* Searches for the blank line that ends the head. Returns false if it has not arrived yet. */
 static bool conn_find_head(struct http_conn *conn)
 {
     const char *data = conn->in.data;
@@ -337,7 +341,7 @@ static bool conn_find_head(struct http_conn *conn)
             return true;
         }
         if (at == conn->in.size || (at + 1 == conn->in.size && data[at] == '\r')) {
-            conn->scanned = at - 1; /* Look at this LF again when more has come. */
+            conn->scanned = at - 1; /* Check this LF again when more input arrives. */
             return false;
         }
     }
@@ -360,7 +364,7 @@ static bool conn_step_head(struct http_conn *conn)
         }
     }
     if (conn->in.size == 0 || (conn->in.size == 1 && conn->in.data[0] == '\r')) {
-        return false; /* Nothing has come, or half of an empty line. */
+        return false; /* The input is empty or only the CR of an empty line. */
     }
     const bool first = conn->scanned == 0;
 
@@ -378,8 +382,8 @@ static bool conn_step_head(struct http_conn *conn)
     return false;
 }
 
-/* Where in `in` the next bytes of the body arrive: behind those that came before, unless these went
- * to a file, or to a server. */
+/* Returns the offset in `in` at which new body bytes arrive. They follow the earlier body bytes,
+ * unless those were spooled to a file or forwarded to a server. */
 static size_t conn_body_at(const struct http_conn *conn)
 {
     const bool keeps = conn->spool == NULL && conn->private.relay == NULL;
@@ -387,7 +391,7 @@ static size_t conn_body_at(const struct http_conn *conn)
     return conn->head_bytes + (keeps ? conn->body_bytes : 0);
 }
 
-/* The whole body has come. */
+/* Dispatches the request, or finishes spooling or forwarding it, once its body is complete. */
 static void conn_body_end(struct http_conn *conn)
 {
     if (conn->private.relay != NULL) {
@@ -405,7 +409,7 @@ static void conn_body_end(struct http_conn *conn)
     http_route_dispatch(&conn->request);
 }
 
-/* `count` bytes of the body, chunk headers included, have come and were parsed. */
+/* Accounts for `count` newly parsed body bytes, including chunk headers. */
 static void conn_body_progress(struct http_conn *conn, size_t count)
 {
     conn->rate_bytes += count;
@@ -420,7 +424,8 @@ static void conn_body_progress(struct http_conn *conn, size_t count)
     }
 }
 
-/* Parses what has come of the body. True: it is complete, or refused, and the state has changed. */
+/* Parses the body bytes received so far. Returns true if the connection's state has changed because
+ * the body is complete or was rejected. */
 static bool conn_step_body(struct http_conn *conn)
 {
     const bool drain = conn->state == HTTP_CONN_DRAIN;
@@ -505,7 +510,7 @@ void http_conn_leave(struct http_conn *conn)
     }
 }
 
-/* The client has closed its side, and everything that it sent was parsed. */
+/* Handles the end of the client's input, after everything before it has been parsed. */
 static void conn_end_input(struct http_conn *conn)
 {
     switch (conn->state) {
@@ -524,7 +529,7 @@ static void conn_end_input(struct http_conn *conn)
         break;
     case HTTP_CONN_BUSY:
         if (http_conn_sleeps(conn)) {
-            /* Half-closed or gone: the two look the same, and nobody may wait for the answer. */
+            /* A half-close looks the same as a disconnect, so assume that the client has left. */
             http_conn_close(conn);
         }
         break;

@@ -1,12 +1,12 @@
-/* Reads: how fresh the answer must be, and blocking queries.
+/* Serves reads, including consistency modes and blocking queries.
  *
- * A read is answered from the local store once the replica says that the store is fresh enough. If
- * the client has the result's index already, the request waits in the watch table: it keeps its
- * path and parameters, and gives everything else back.
+ * A read is served from the local store once the replica confirms that the store is fresh enough.
+ * If the client already has the result's index, the request is parked in the watch table. A parked
+ * request keeps its path and parameters and frees its other memory.
  *
- * A change wakes it. The store has just applied that change, so it is fresh enough to be read at
- * once (in the request's turn: http_turn.c). When the waiting time ends instead, the replica is
- * asked again: this server may have lost its quorum meanwhile, and must not answer then. */
+ * When a change wakes the request, the store has just applied that change and can be read without
+ * another freshness check (http_turn.c schedules the read). When the wait time expires instead, the
+ * replica is asked again, because this server may have lost its quorum in the meantime. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -19,8 +19,9 @@
 
 enum {
     WAIT_DEFAULT_MS = 5 * 60 * 1000,
-    WAIT_MS_MAX = 10 * 60 * 1000, /* of a blocking query; a longer ?wait is cut */
-    WAIT_JITTER_FRACTION = 16,    /* up to a sixteenth is added */
+    /* Maximum wait time of a blocking query. A longer ?wait is reduced to this. */
+    WAIT_MS_MAX = 10 * 60 * 1000,
+    WAIT_JITTER_FRACTION = 16, /* Up to one sixteenth of the wait time is added as jitter. */
     BODY_KEEP_BYTES = 1024 * 1024,
 };
 
@@ -67,7 +68,7 @@ static bool parse_consistency(struct http_request *request)
     return true;
 }
 
-/* Whether Go's strconv.Atoi accepts the text. */
+/* Returns true if Go's strconv.Atoi accepts the text. */
 static bool is_go_int(struct slice text)
 {
     const bool negative = text.size > 0 && text.data[0] == '-';
@@ -81,8 +82,8 @@ static bool is_go_int(struct slice text)
     return http_parse_u64(text, &number, &err) && number <= (uint64_t)INT64_MAX + negative;
 }
 
-/* Whether Consul accepts this directive of Cache-Control. Nothing is cached here, so it has no
- * other effect. */
+/* Returns true if Consul accepts this Cache-Control directive. Directives are only validated,
+ * because Proconsul does not cache responses. */
 static bool cache_directive_valid(struct slice directive)
 {
     directive = http_trim(directive);
@@ -152,7 +153,8 @@ uint64_t http_wait_index(const struct http_request *request)
 uint64_t http_wait_ms(struct http_request *request)
 {
     const uint64_t wait_ms = request->private->wait_ms;
-    /* From 1.14 on, Consul's agents give up when the whole fraction has passed. */
+    /* Consul agents from 1.14 on time out once the full jitter has passed, so they get half of
+     * it. */
     const uint64_t most_ms = wait_ms / WAIT_JITTER_FRACTION / (http_is_call(request) ? 2 : 1);
 
     return wait_ms + http_random(request->conn->http) % (most_ms + 1);
@@ -175,7 +177,8 @@ bool http_check_datacenter(struct http_request *request, unsigned flags)
     struct slice datacenter = http_param_value(request, "dc");
 
     if (datacenter.size == 0) {
-        datacenter = http_param_value(request, "datacenter"); /* as later releases call it */
+        /* Later Consul releases use this name. */
+        datacenter = http_param_value(request, "datacenter");
     }
 
     if (datacenter.size == 0 ||
@@ -244,12 +247,13 @@ struct http_meta http_read_meta(const struct http_request *request,
 {
     const struct http_request_private *private = request->private;
 
-    if (result->error && result->status != 403) { /* That is what a missing token or policy is. */
+    /* A 403 is how a missing token or policy is reported, and it gets the normal headers. */
+    if (result->error && result->status != 403) {
         return (struct http_meta){.index = result->status == 500 &&
                                            (private->spec.flags & HTTP_READ_ERROR_HEADERS) != 0};
     }
-    /* Consul adds the headers after it has sent the head of such a 404. Only gzip delays that head,
-     * so that they get into it. */
+    /* Consul sets the headers only after it has written the head of such a 404, so they are lost.
+     * With gzip, the head is written later and includes them. */
     const bool bare =
         result->status == 404 && !private->gzip && (private->spec.flags & HTTP_READ_BARE_404) != 0;
 
@@ -263,7 +267,7 @@ struct http_meta http_read_meta(const struct http_request *request,
     };
 }
 
-/* Prepares a result for sending: no body with a 404, indented JSON with ?pretty. */
+/* Prepares a result for sending. It drops the body of a 404, and indents JSON for ?pretty. */
 static void read_finish(const struct http_request *request, struct http_read_result *result)
 {
     if (result->error) {
@@ -292,7 +296,8 @@ void http_read_reply(struct http_request *request, struct http_read_result *resu
 
 static void read_on_wake(struct watch *watch);
 
-/* Runs in the same call as the read that found nothing new, so that no change falls between. */
+/* This must run in the same callback as the read that found no change, so that no change is
+ * missed. */
 bool http_read_watch(struct http_request *request)
 {
     struct http_request_private *private = request->private;
@@ -326,7 +331,7 @@ void http_read_park(struct http_request *request)
     struct http_conn *conn = request->conn;
 
     private->phase = HTTP_PHASE_PARKED;
-    if (conn->deadline_ms == UINT64_MAX) { /* Else it was woken in vain: its deadline stands. */
+    if (conn->deadline_ms == UINT64_MAX) { /* A request that is parked again keeps its deadline. */
         http_conn_shrink(conn);
         http_conn_set_deadline(conn, http_wait_ms(request));
     }
@@ -352,8 +357,8 @@ int http_read_txn(struct http_server *http)
     return rc;
 }
 
-/* Reads the whole result, or the first piece of a long listing: then `*whole` is false. A woken
- * request may take more time, since others that wait for the same get its answer, too. */
+/* Reads the complete result, or only the start of a long listing, in which case it sets `*whole` to
+ * false. A woken request gets more time, because other woken requests can share its result. */
 static int read_call(struct http_request *request, struct http_read_result *result, bool woken,
                      bool *whole)
 {
@@ -363,7 +368,7 @@ static int read_call(struct http_request *request, struct http_read_result *resu
     int rc;
 
     *whole = true;
-    /* Drops the headers that an earlier run added. */
+    /* Drop the headers that an earlier run added. */
     request->private->headers.size = request->private->headers_before;
     if (spec->piece == NULL) {
         rc = spec->run(request, &http->txn, result);
@@ -382,7 +387,7 @@ static int read_call(struct http_request *request, struct http_read_result *resu
     return rc;
 }
 
-/* Answers, and keeps the answer for requests that were woken by the same change. */
+/* Responds, and caches the response for other requests that the same change has woken. */
 static void read_reply_shared(struct http_request *request, struct http_read_result *result,
                               const struct replica_freshness *freshness)
 {
@@ -412,7 +417,8 @@ static void read_run(struct http_request *request, const struct replica_freshnes
         .status = 200, .content_type = "application/json", .body = http->body};
     bool whole;
 
-    if (!woken && !http_judge_again(request)) { /* Else http_read_woken has judged. */
+    /* http_read_woken has already authorized a woken request. */
+    if (!woken && !http_judge_again(request)) {
         return;
     }
     int rc = http_read_txn(http);
@@ -437,7 +443,7 @@ static void read_run(struct http_request *request, const struct replica_freshnes
     } else if (!result.error && http_read_blocks(request, result.index)) {
         if (http_read_watch(request)) {
             http_read_park(request);
-        } else { /* Nothing was read that could be answered instead. */
+        } else { /* The client already has this result, so report the failure instead. */
             http_reply_failure(request, private->spec.flags, store_strerror(STORE_ENOMEM));
         }
     } else if (woken) {
@@ -452,8 +458,9 @@ static void read_run(struct http_request *request, const struct replica_freshnes
     }
 }
 
-/* Bounds the time that new listings take in one turn of the loop: the rest begins in later turns,
- * in the queue of the woken ones. The store stays as fresh as the replica said it is. */
+/* Limits the time that new listings take in one event loop iteration. If the budget is used up,
+ * queues the request with the woken requests and returns true. The delay is safe, because the store
+ * can only become fresher. */
 static bool read_put_off(struct http_request *request)
 {
     struct http_server *http = request->conn->http;
@@ -462,7 +469,7 @@ static bool read_put_off(struct http_request *request)
     if (request->private->spec.piece == NULL) {
         return false;
     }
-    if (http->listing_turn_ms != now_ms) { /* uv_now is constant during a turn. */
+    if (http->listing_turn_ms != now_ms) { /* uv_now is constant within a loop iteration. */
         http->listing_turn_ms = now_ms;
         http->listing_turn_ns = 0;
     }
@@ -480,7 +487,7 @@ static void read_run_timed(struct http_request *request, const struct replica_fr
     const bool listing = request->private->spec.piece != NULL;
     const uint64_t began_ns = listing ? uv_hrtime() : 0;
 
-    read_run(request, freshness, false); /* Frees the request when it answers. */
+    read_run(request, freshness, false); /* This frees the request if it responds. */
     if (listing) {
         http->listing_turn_ns += uv_hrtime() - began_ns;
     }
@@ -511,7 +518,7 @@ static void read_on_wake(struct watch *watch)
     struct http_request *request = waiter->request;
 
     static_assert(offsetof(struct http_watch, watch) == 0, "the cast above");
-    http_read_unwatch(request); /* One change is enough: removes the other watches, too. */
+    http_read_unwatch(request); /* One change is enough, so remove the other watches too. */
     if (request->private->phase == HTTP_PHASE_STREAM) {
         request->private->changed = true;
         return;
@@ -600,8 +607,8 @@ void http_read_cancel(struct http_request *request)
     }
 }
 
-/* Nothing is cached here: every answer is fresh. But clients count hits, so this says what Consul
- * would: whether the same was asked before. */
+/* Proconsul does not cache responses, but some clients count cache hits. The header therefore
+ * reports what Consul would, which is a hit if the same request was made before. */
 void http_read_cache_header(struct http_request *request)
 {
     const struct slice filter = http_param_value(request, "filter");

@@ -1,9 +1,8 @@
-/* A client agent's way to the servers for what it cannot answer itself: the request goes out as it
- * came in, and the answer's bytes come back unchanged. upstream.h finds a server, and another one
- * if that dies.
+/* Forwards the requests that a client agent cannot serve itself to a server, and returns the
+ * response unchanged. upstream.h chooses the server and fails over to another one.
  *
- * A short body is collected before the request is sent, so that it can be sent again; a long one,
- * or one of unknown length, passes through. */
+ * A short body is buffered before the request is sent, so that the request can be retried. A body
+ * that is long or of unknown length is streamed. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -14,9 +13,9 @@
 
 struct http_relay {
     struct http_conn *conn;
-    struct upstream_exchange *exchange; /* NULL: it is over */
-    struct buffer head;                 /* of the answer, until it is complete */
-    bool headed;                        /* the client has got it */
+    struct upstream_exchange *exchange; /* NULL once the exchange has ended. */
+    struct buffer head;                 /* Buffers the response head until it is complete. */
+    bool headed;                        /* The response head has been passed to the client. */
 };
 
 static void relay_on_free(struct http_request *request)
@@ -31,13 +30,13 @@ static void relay_on_free(struct http_request *request)
     free(relay);
 }
 
-/* The client has gone; relay_on_free follows. */
+/* Called when the client disconnects. The cleanup happens in relay_on_free, which runs next. */
 static void relay_on_cancel(struct http_request *request)
 {
     (void)request;
 }
 
-/* --- the answer --- */
+/* --- the response --- */
 
 static void relay_finish(struct http_conn *conn)
 {
@@ -50,7 +49,7 @@ void http_relay_sent(struct http_conn *conn)
     const struct http_relay *relay = conn->private.relay;
 
     if (conn->state != HTTP_CONN_WRITE) {
-        return; /* The client took it at once. */
+        return; /* The write completed immediately. */
     }
     conn->state = HTTP_CONN_BUSY;
     conn->deadline_ms = UINT64_MAX;
@@ -61,7 +60,7 @@ void http_relay_sent(struct http_conn *conn)
     }
 }
 
-/* Whether the server ends the connection with this answer, as it sees it: ours to the client. */
+/* Returns true if the server's response head tells the client that the connection will close. */
 static bool relay_closes(struct slice head)
 {
     static const struct slice line = SLICE_LITERAL("\r\nConnection: close\r\n");
@@ -82,7 +81,8 @@ static struct slice relay_say_close(struct http_relay *relay, struct slice bytes
     return buffer_slice(&relay->head);
 }
 
-/* Collects the head. Returns what can be sent. */
+/* Buffers the response until its head is complete. Returns the bytes that can be sent to the client
+ * now. */
 static struct slice relay_take_head(struct http_relay *relay, struct slice bytes)
 {
     struct http_conn *conn = relay->conn;
@@ -107,7 +107,8 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
             }
             return bytes;
         }
-        if (conn->state == HTTP_CONN_BODY) { /* The client waits for it; see conn_take_request. */
+        /* The client waits for 100 Continue. See conn_take_request. */
+        if (conn->state == HTTP_CONN_BODY) {
             (void)stream_try_write(&conn->stream, &interim, 1);
         }
         bytes = slice_from(end + 4, bytes.size - head.size);
@@ -134,13 +135,15 @@ static void relay_on_answer(void *context, struct slice bytes)
         return;
     }
     http_conn_enter(conn);
-    if (conn->state == HTTP_CONN_BODY) { /* The server does not want the rest of the body. */
+    /* The server has responded without reading the rest of the body. */
+    if (conn->state == HTTP_CONN_BODY) {
         conn->state = HTTP_CONN_BUSY;
         conn->deadline_ms = UINT64_MAX;
     }
     http_conn_send(conn, bytes, NULL);
     if (conn->state == HTTP_CONN_WRITE) {
-        upstream_pause(relay->exchange); /* Until the client has taken it. */
+        /* http_relay_sent resumes it once the write has completed. */
+        upstream_pause(relay->exchange);
     }
     http_conn_leave(conn);
 }
@@ -156,7 +159,7 @@ static void relay_on_end(void *context, const char *problem)
     }
     http_conn_enter(conn);
     if (problem != NULL && relay->headed) {
-        http_conn_close(conn); /* The client notices that the end is missing. */
+        http_conn_close(conn); /* The client detects that the response is truncated. */
     } else if (problem != NULL || !relay->headed) {
         conn->state = HTTP_CONN_BUSY;
         http_reply_text(&conn->request, 500,
@@ -192,7 +195,8 @@ static bool relay_is_repeatable(const struct http_request *request)
             slice_starts_with(request->path, SLICE_LITERAL("/v1/session/renew/")));
 }
 
-/* The head as it came, with this agent's token if the client has none. */
+/* Appends the original request head to `out`, adding this agent's default token if the client sent
+ * none. */
 static void relay_put_head(const struct http_request *request, struct buffer *out)
 {
     const struct http_conn *conn = request->conn;
@@ -208,7 +212,8 @@ static void relay_put_head(const struct http_request *request, struct buffer *ou
     buffer_append(out, conn->in.data + line_bytes, conn->head_bytes - line_bytes);
 }
 
-/* Sends the request, with its body as far as it is there. False: no memory, and it was answered. */
+/* Sends the request with as much of its body as has arrived. If memory runs out, responds with 500
+ * and returns false. */
 static bool relay_open(struct http_request *request, bool open_ended)
 {
     static const unsigned char nobody[16];
@@ -248,7 +253,7 @@ static bool relay_open(struct http_request *request, bool open_ended)
 static void relay_handle(struct http_request *request)
 {
     if (relay_open(request, false)) {
-        http_conn_shrink(request->conn); /* It may wait for long. */
+        http_conn_shrink(request->conn); /* The request may wait for a long time. */
     }
 }
 

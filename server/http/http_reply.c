@@ -1,5 +1,5 @@
-/* Answers: status line, headers and body, composed in one buffer and handed to the connection in
- * one write. Header names are spelled as Go writes them. */
+/* Composes responses. The status line, headers and body are passed to the connection in one write.
+ * Header names are capitalized as Go does it. */
 
 #include <assert.h>
 #include <stdarg.h>
@@ -48,7 +48,7 @@ static const char *status_text(int status)
     return "Unknown";
 }
 
-/* The value of the Date header, formatted once a second. */
+/* Returns the value of the Date header, which is formatted at most once per second. */
 static const char *reply_date(struct http_server *http)
 {
     static const char days[] = "SunMonTueWedThuFriSat";
@@ -58,7 +58,7 @@ static const char *reply_date(struct http_server *http)
 
     if ((int64_t)now != http->date_s && gmtime_r(&now, &tm) != NULL) {
         http->date_s = (int64_t)now;
-        /* Not strftime, which takes the names of days from the locale. */
+        /* strftime is avoided because its day and month names depend on the locale. */
         (void)snprintf(http->date, sizeof(http->date), "%.3s, %02d %.3s %04d %02d:%02d:%02d GMT",
                        days + (size_t)tm.tm_wday * 3, tm.tm_mday % 100,
                        months + (size_t)tm.tm_mon * 3, (tm.tm_year + 1900) % 10000,
@@ -82,7 +82,7 @@ static void put_meta(struct buffer *out, const struct http_meta *meta, bool deni
     }
     if (meta->index) {
         buffer_append_text(out, "X-Consul-Index: ");
-        /* With 0, clients would not block but ask again at once, for ever. */
+        /* With index 0, clients would poll in a busy loop instead of blocking. */
         json_put_u64(out, meta->index_value > 0 ? meta->index_value : 1);
         buffer_append(out, "\r\n", 2);
     } else if (!meta->leader) {
@@ -93,20 +93,23 @@ static void put_meta(struct buffer *out, const struct http_meta *meta, bool deni
     buffer_append_text(out, "X-Consul-Lastcontact: ");
     json_put_u64(out, meta->last_contact_ms);
     buffer_append(out, "\r\n", 2);
-    /* Releases after 1.8 send these two, and dashboards and clients look for them. */
+    /* Consul releases after 1.8 send these two headers, and dashboards and clients look for
+     * them. */
     buffer_append_text(out, "X-Consul-Query-Backend: blocking-query\r\n"
                             "X-Consul-Default-Acl-Policy: ");
     buffer_append_text(out, denies ? "deny\r\n" : "allow\r\n");
 }
 
-/* Whether the connection ends with this answer. */
+/* Returns true if the connection closes after this response. */
 static bool reply_closes(const struct http_conn *conn)
 {
+    /* Draining does not affect forwarded requests, because their clients stay connected to the
+     * client agent when this server stops. */
     if (conn->close_after || !conn->keep_alive || (conn->http->draining && conn->agent == NULL) ||
         http_conn_ends(conn) || http_conn_body_is_uncertain(conn)) {
-        return true; /* A client agent's own clients go on with it when this server stops. */
+        return true;
     }
-    /* Closes rather than read a large body that the handler did not want. */
+    /* Close the connection rather than read a large body that the handler did not need. */
     return !conn->complete && conn->request.has_content_length &&
            conn->request.content_length > HTTP_DRAIN_BYTES_MAX;
 }
@@ -139,7 +142,8 @@ static void put_end(struct buffer *out, struct http_conn *conn, size_t body_byte
     buffer_append(out, "\r\n\r\n", 4);
 }
 
-/* Puts the status line and all headers but Connection, Date and the length into http->out. */
+/* Writes the status line and all headers except Connection, Date and the body length to
+ * http->out. */
 static void put_head(struct http_request *request, int status, const char *content_type,
                      const struct http_meta *meta)
 {
@@ -164,7 +168,8 @@ static void put_head(struct http_request *request, int status, const char *conte
     }
 }
 
-/* Composes and sends. The body is `text`, copied, or `large`, of which a reference is taken. */
+/* Composes and sends a response. The body is either `text`, which is copied, or `large`, which is
+ * referenced. */
 static void reply_compose(struct http_request *request, int status, const char *content_type,
                           const struct http_meta *meta, struct slice text, struct http_body *large)
 {
@@ -182,7 +187,7 @@ static void reply_compose(struct http_request *request, int status, const char *
         large = NULL;
     }
     if (out->failed || (large != NULL && large->bytes.failed) || request->private->headers.failed) {
-        /* Without memory for the answer, only a close can tell the client. */
+        /* Memory ran out, so closing the connection is the only way to signal the failure. */
         conn->close_after = true;
         buffer_clear(out);
         large = NULL;
@@ -203,19 +208,19 @@ static void reply_compose_body(struct http_request *request, int status, const c
 
 /* --- gzip --- */
 
-/* As Consul: all answers of endpoints, whatever their size and status. But an empty body stays as
- * it is, since no bytes are no gzip stream. */
+/* Returns true if the response should be compressed. Like Consul, this compresses all responses of
+ * endpoints, whatever their size or status. An empty body is the exception. */
 static bool reply_gzips(const struct http_request *request, size_t body_bytes)
 {
     return request->private->gzip && request->private->known && body_bytes > 0 &&
            !request->private->headers.failed;
 }
 
-/* Compresses a body in one go into http->packed. False: it is too large for that, or this turn of
- * the loop has compressed for long enough. */
+/* Compresses `body` into http->packed in a single call. Returns false if the body is too large,
+ * memory runs out, or this event loop iteration has used up its time for compression. */
 static bool reply_pack(struct http_server *http, struct slice body)
 {
-    const uint64_t now_ms = uv_now(http->loop); /* uv_now is constant during a turn. */
+    const uint64_t now_ms = uv_now(http->loop); /* uv_now is constant within a loop iteration. */
 
     if (http->gzip_turn_ms != now_ms) {
         http->gzip_turn_ms = now_ms;
@@ -234,8 +239,8 @@ static bool reply_pack(struct http_server *http, struct slice body)
     return packed;
 }
 
-/* Sends the body with gzip. False: nothing was done, and the caller sends it as it is. The
- * compressed form stays with `body`, for other requests that get the same answer. */
+/* Sends the body with gzip. Returns false if it did nothing, in which case the caller sends the
+ * body uncompressed. The compressed form is cached in `body` for other requests that share it. */
 static bool reply_send_packed(struct http_request *request, int status, const char *content_type,
                               const struct http_meta *meta, struct http_body *body)
 {
@@ -252,7 +257,7 @@ static bool reply_send_packed(struct http_request *request, int status, const ch
     return true;
 }
 
-/* As reply_send_packed, with a short body, which is copied. */
+/* Like reply_send_packed, for a short body that is copied. */
 static bool reply_send_packed_text(struct http_request *request, int status,
                                    const char *content_type, const struct http_meta *meta,
                                    struct slice text)
@@ -277,8 +282,8 @@ static bool reply_send_packed_text(struct http_request *request, int status,
 
 /* --- bodies --- */
 
-/* Secrets stay out: the query, the end of a path below /v1/acl/, and the details of an error where
- * these may quote a token or a key. */
+/* Logs a failed request. To keep secrets out of the log, it omits the query, the end of a path
+ * under /v1/acl/, and any error details that might quote a token or a key. */
 static void reply_log_failure(const struct http_request *request, struct slice error)
 {
     static const struct rate lines = {.limited = true, .per_second = 1, .burst = 100};
@@ -344,7 +349,8 @@ void http_reply_buffer(struct http_request *request, int status, const char *con
     large = body->failed ? NULL : http_body_new(body);
     if (large == NULL) {
         buffer_clear(body);
-        request->private->headers.failed = true; /* Makes reply_compose close without an answer. */
+        /* This makes reply_compose close the connection without a response. */
+        request->private->headers.failed = true;
     }
     http_reply_body(request, status, content_type, meta, large);
     http_body_unref(large);
@@ -468,7 +474,7 @@ void http_reply_failure(struct http_request *request, unsigned flags, const char
     buffer_deinit(&body);
 }
 
-/* As Go's http.Redirect: GET and HEAD get a text, other methods an empty body. */
+/* As with Go's http.Redirect, GET and HEAD get a short HTML body and other methods get none. */
 void http_reply_redirect(struct http_request *request, struct slice location)
 {
     struct buffer body = {0};
@@ -481,7 +487,8 @@ void http_reply_redirect(struct http_request *request, struct slice location)
     if (page) {
         buffer_append_text(&body, "<a href=\"");
         for (size_t i = 0; i < location.size; i++) {
-            /* Go's htmlEscape; the path is percent-encoded, the query is as sent. */
+            /* Escape as Go's htmlEscape does. The path is percent-encoded, but the query is raw
+             * client input. */
             switch (location.data[i]) {
             case '&':
                 buffer_append_text(&body, "&amp;");
@@ -532,7 +539,7 @@ void http_add_header(struct http_request *request, const char *name, const char 
     struct buffer *headers = &request->private->headers;
 
     if (strpbrk(name, "\r\n: ") != NULL || strpbrk(value, "\r\n") != NULL) {
-        return; /* A line end would begin another header, or another answer. */
+        return; /* A line break would inject another header or another response. */
     }
     buffer_printf(headers, "%s: %s\r\n", name, value);
 }

@@ -1,5 +1,5 @@
-/* Requests: checks their heads strictly, and decodes the raw target into path and parameters as
- * Go's net/url does. Pure: no sockets. */
+/* Validates request heads, and decodes the request target into path and parameters as Go's net/url
+ * does. This file does no I/O. */
 
 #include <assert.h>
 #include <inttypes.h>
@@ -30,8 +30,8 @@ struct slice http_trim(struct slice text)
     return text;
 }
 
-/* Cuts the next line off `lines`, without its end. False: there is none, or, with `*bad`, it has a
- * CR that is not followed by its LF. */
+/* Moves the next line from `lines` to `line`, without its line ending. Returns false if there is no
+ * complete line. Also returns false, and sets `*bad`, if the line contains a NUL or a stray CR. */
 static bool head_line(struct slice *lines, struct slice *line, bool *bad, bool *bare_lf)
 {
     const char *end = lines->size == 0 ? NULL : memchr(lines->data, '\n', lines->size);
@@ -57,8 +57,9 @@ static bool head_line(struct slice *lines, struct slice *line, bool *bad, bool *
     return true;
 }
 
-/* Reads the tokens of Connection. Not left to llhttp, which misses a "close" with a tab behind it
- * (nodejs/llhttp#866): a proxy that sees it does not expect another answer. */
+/* Parses the tokens of the Connection header. llhttp cannot be used for this, because it misses a
+ * "close" that is followed by a tab (nodejs/llhttp#866). A proxy that sees that token expects no
+ * further response. */
 static void head_connection(struct slice value, struct http_head *out)
 {
     while (value.size > 0) {
@@ -93,7 +94,7 @@ static bool head_content_length(struct slice value, uint64_t *out)
     return true;
 }
 
-/* Notes the headers that decide where the message ends, and those that change the answer. */
+/* Records the headers that determine where the message ends or that affect the response. */
 static int head_header(struct slice name, struct slice value, struct http_head *out,
                        const char **text)
 {
@@ -134,7 +135,7 @@ int http_head_check(struct slice lines, struct http_head *out, const char **text
     memset(out, 0, sizeof(*out));
     *text = "400 Bad Request: malformed header";
     if (!head_line(&lines, &line, &bad, &bare_lf)) {
-        return 400; /* in the request line */
+        return 400; /* The request line is malformed. */
     }
     while (head_line(&lines, &line, &bad, &bare_lf) && line.size > 0) {
         const char *colon = memchr(line.data, ':', line.size);
@@ -151,7 +152,7 @@ int http_head_check(struct slice lines, struct http_head *out, const char **text
 
         for (size_t i = 0; i < name.size; i++) {
             if (!is_token((unsigned char)name.data[i])) {
-                return 400; /* Also a folded line, or a blank before the colon. */
+                return 400; /* This also rejects a folded line and a space before the colon. */
             }
         }
         const struct slice value = http_trim((struct slice){colon + 1, line.size - name.size - 1});
@@ -180,8 +181,8 @@ struct slice http_header(const struct http_request *request, const char *name)
     bool bad = false;
     bool bare_lf = false;
 
-    /* Handlers ask for two or three headers at most, so a search is cheaper than a table. A request
-     * that waits has no head any more. */
+    /* Handlers look up two or three headers at most, so a linear search is cheaper than a table. A
+     * waiting request has already freed its head. */
     if (conn->head_bytes == 0 || conn->in.size < conn->head_bytes) {
         return SLICE_EMPTY;
     }
@@ -202,7 +203,8 @@ struct slice http_header(const struct http_request *request, const char *name)
 
 /* --- the target --- */
 
-/* Decodes `in` to `to`, which has in.size bytes. False on a malformed escape. */
+/* Percent-decodes `in` into `to`, which must hold in.size bytes. Returns false on a malformed
+ * escape. */
 static bool unescape(struct slice in, bool plus_is_blank, char *to, size_t *size)
 {
     size_t out = 0;
@@ -228,7 +230,7 @@ static bool unescape(struct slice in, bool plus_is_blank, char *to, size_t *size
     return true;
 }
 
-/* Cuts scheme and authority off an absolute target. */
+/* Strips the scheme and authority from an absolute-form target. */
 static struct slice target_origin(struct slice target)
 {
     static const char *const schemes[] = {"http://", "https://"};
@@ -244,7 +246,7 @@ static struct slice target_origin(struct slice target)
                 at++;
             }
             if (at == target.size || target.data[at] == '?') {
-                /* No path, only a query: the root, whose answer is fixed. */
+                /* A target without a path means "/". Any query is dropped. */
                 return SLICE_LITERAL("/");
             }
             return (struct slice){target.data + at, target.size - at};
@@ -253,7 +255,8 @@ static struct slice target_origin(struct slice target)
     return target;
 }
 
-/* Cuts the next parameter off `query`: Go 1.14 takes both & and ; as separators. */
+/* Removes the next parameter from `query` and returns it. As in Go 1.14, both '&' and ';' are
+ * separators. */
 static struct slice query_cut(struct slice *query)
 {
     size_t at = 0;
@@ -269,7 +272,7 @@ static struct slice query_cut(struct slice *query)
     return pair;
 }
 
-/* Decodes the parameters of `query`; their texts go to `to`. */
+/* Decodes the parameters in `query`, and stores their names and values at `to`. */
 static void target_parse_query(struct http_request *request, struct slice query, char *to)
 {
     while (query.size > 0) {
@@ -305,7 +308,8 @@ static void target_parse_query(struct http_request *request, struct slice query,
     }
 }
 
-/* Makes room for parameters and decoded texts in one block, which the next request uses again. */
+/* Allocates one block for the parameters and the decoded text, or reuses the block of the previous
+ * request. */
 static bool request_reserve_text(struct http_request_private *private, size_t size)
 {
     if (private->text_bytes >= size && private->text != NULL) {
@@ -389,8 +393,9 @@ struct slice http_param_value(const struct http_request *request, const char *na
 
 /* --- paths --- */
 
-/* Control characters, blanks other than ' ', formatting characters and private use: what Go's
- * unicode.IsPrint refuses, as ranges. Unassigned code points pass: they may be letters by now. */
+/* Approximates Go's unicode.IsPrint. It rejects control characters, spaces other than ' ',
+ * formatting characters and private-use characters. Unassigned code points are accepted, because a
+ * later Unicode version may define them. */
 static bool rune_printable(uint32_t rune)
 {
     static const struct {
@@ -419,8 +424,8 @@ bool http_path_printable(struct slice path)
     while (at < path.size) {
         if (path.data[at] >= ' ' && path.data[at] < 0x7f) {
             at++;
-        } else if (!rune_printable(rune_next(path, &at))) { /* Go takes RUNE_BAD, which stands for
-                                                               invalid UTF-8, for printable. */
+            /* Invalid UTF-8 decodes to RUNE_BAD, which Go treats as printable. */
+        } else if (!rune_printable(rune_next(path, &at))) {
             return false;
         }
     }
@@ -506,7 +511,7 @@ void http_params_encode(struct buffer *out, const struct http_request *request)
 {
     size_t order[HTTP_PARAMS_MAX];
 
-    /* Sorted by name; parameters of one name keep their order. */
+    /* Sort by name. Parameters with the same name keep their order. */
     for (size_t i = 0; i < request->param_count; i++) {
         size_t at = i;
 
@@ -541,7 +546,7 @@ bool http_parse_u64(struct slice text, uint64_t *out, struct errmsg *err)
             problem = "invalid syntax";
         } else if (value > (UINT64_MAX - digit) / 10) {
             problem = "value out of range";
-            /* Out of range only if digits follow up to the end; else it is bad syntax. */
+            /* A non-digit later in the text makes it a syntax error instead. */
             for (size_t j = i; j < text.size; j++) {
                 if (text.data[j] < '0' || text.data[j] > '9') {
                     problem = "invalid syntax";

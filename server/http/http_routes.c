@@ -1,5 +1,6 @@
-/* From a request to its endpoint: the checks that Consul makes before a handler runs, in its order:
- * printable path, clean path, known path, query, blocked prefix, OPTIONS, method. */
+/* Routes a request to its endpoint. Before a handler runs, this file makes the same checks as
+ * Consul, in the same order: printable path, clean path, known path, valid query, blocked prefix,
+ * OPTIONS and allowed method. */
 
 #include <assert.h>
 #include <inttypes.h>
@@ -7,9 +8,10 @@
 
 #include "server/http/http_internal.h"
 
-enum { ROUTE_PATH_BYTES = 48 }; /* no endpoint has a longer path */
+enum { ROUTE_PATH_BYTES = 48 }; /* Maximum length of a route's path. */
 
-/* Where the endpoint with this path stands in http->routes, or is to be put. */
+/* Returns the slot in http->routes that holds the route with this path, or the empty slot where it
+ * belongs. */
 static size_t route_place(const struct http_server *http, struct slice path)
 {
     size_t at = 0;
@@ -20,7 +22,8 @@ static size_t route_place(const struct http_server *http, struct slice path)
     at %= HTTP_ROUTE_SLOTS;
     while (http->routes[at] != NULL &&
            !slice_equal(path, slice_from_text(http->routes[at]->path))) {
-        at = (at + 1) % HTTP_ROUTE_SLOTS; /* Half of the slots stay empty, so this ends. */
+        /* This terminates, because half of the slots are empty. */
+        at = (at + 1) % HTTP_ROUTE_SLOTS;
     }
     return at;
 }
@@ -42,14 +45,15 @@ void http_routes_set(struct http_server *http, const struct http_route *const *t
     }
 }
 
-/* The endpoint with this path, else the longest that ends in a slash and begins it; or NULL. */
+/* Returns the route with exactly this path, or else the longest prefix route that matches, or
+ * NULL. */
 const struct http_route *http_route_find(const struct http_server *http, struct slice path)
 {
     const struct http_route *const first = http->options.routes[0];
     const struct http_route *route = NULL;
 
     if (slice_starts_with(path, slice_from_text(first->path))) {
-        return first; /* Most requests are for this one, and none lies below it. */
+        return first; /* Most requests match the first route, and no longer route overlaps it. */
     }
     for (size_t size = path.size < ROUTE_PATH_BYTES ? path.size : ROUTE_PATH_BYTES;
          size > 0 && route == NULL; size--) {
@@ -60,8 +64,8 @@ const struct http_route *http_route_find(const struct http_server *http, struct 
     return route;
 }
 
-/* The raw query of the current request, without its question mark; its data is NULL if there is
- * none. */
+/* Returns the raw query of the current request without its '?'. The slice's data is NULL if there
+ * is no query. */
 static struct slice raw_query(const struct http_conn *conn)
 {
     const char *mark = conn->url.size == 0 ? NULL : memchr(conn->url.data, '?', conn->url.size);
@@ -92,7 +96,7 @@ static bool path_is_clean(struct slice path)
         return false;
     }
     for (size_t i = 0; i + 1 < path.size; i++) {
-        /* May be "//", "/." or "/..": http_path_clean decides. */
+        /* This may be "//", "/." or "/..", so let http_path_clean decide. */
         if (path.data[i] == '/' && (path.data[i + 1] == '/' || path.data[i + 1] == '.')) {
             return false;
         }
@@ -100,8 +104,8 @@ static bool path_is_clean(struct slice path)
     return true;
 }
 
-/* Whether an endpoint has this path with a slash behind it, and none the path itself. Go redirects
- * such requests there, even if a shorter prefix matches the path. */
+/* Returns true if there is no route for `path`, but there is one for `path` plus a trailing slash.
+ * Go redirects such a request even if a shorter prefix matches. */
 static bool route_lacks_slash(const struct http_server *http, struct slice path)
 {
     char slashed[ROUTE_PATH_BYTES];
@@ -115,7 +119,7 @@ static bool route_lacks_slash(const struct http_server *http, struct slice path)
     return http->routes[route_place(http, slice_from(slashed, path.size + 1))] != NULL;
 }
 
-/* Whether the path names something that exists, as it is. */
+/* Returns true if the path, without cleaning, names an existing object. */
 static bool path_exists(const struct http_request *request)
 {
     const struct http_route *route = http_route_find(request->conn->http, request->path);
@@ -128,7 +132,7 @@ static bool path_exists(const struct http_request *request)
                          slice_from(request->path.data + size, request->path.size - size));
 }
 
-/* Redirects a request whose path is not clean. True: it did. */
+/* Redirects a request whose path is not clean. Returns true if it has responded. */
 static bool route_redirect(struct http_request *request)
 {
     struct buffer clean = {0};
@@ -149,14 +153,15 @@ static bool route_redirect(struct http_request *request)
     return redirected;
 }
 
-/* Redirects "/v1/kv" to "/v1/kv/". `route`: the endpoint that was found for the path. */
+/* Redirects a path such as "/v1/kv" to "/v1/kv/", and returns true if it did. `route` is the route
+ * that matched the path. */
 static bool route_redirect_slash(struct http_request *request, const struct http_route *route)
 {
     struct buffer path = {0};
 
     const struct http_server *http = request->conn->http;
 
-    /* No endpoint lies below the first one. */
+    /* No other route starts with the first route's path, so that case needs no lookup. */
     if (route == http->options.routes[0] || !route_lacks_slash(http, request->path)) {
         return false;
     }
@@ -193,8 +198,8 @@ static bool namespace_is_asked(struct slice path)
     return false;
 }
 
-/* Serves clients that name the default one. False: the request names another one, and is
- * refused. */
+/* Accepts the default namespace and partition. If the request names another one, responds with 400
+ * and returns false. */
 static bool route_check_namespace(struct http_request *request)
 {
     static const struct {
@@ -237,10 +242,11 @@ static bool route_is_blocked(const struct http_request *request)
 bool http_route_check(struct http_request *request)
 {
     if (request->method == HTTP_METHOD_OPTIONS && slice_equal(request->path, SLICE_LITERAL("*"))) {
-        http_reply_empty(request, 200); /* "OPTIONS *" asks only whether the server is there. */
+        /* "OPTIONS *" only tests whether the server is reachable. */
+        http_reply_empty(request, 200);
         return false;
     }
-    if (http_relay_takes(request)) { /* The server makes all these checks. */
+    if (http_relay_takes(request)) { /* The server does the remaining checks. */
         if (route_is_blocked(request)) {
             http_reply_text(request, 403,
                             SLICE_LITERAL("Endpoint is blocked by agent configuration"));
@@ -307,7 +313,8 @@ bool http_route_check(struct http_request *request)
 
     assert(size <= request->path.size);
     request->rest = (struct slice){request->path.data + size, request->path.size - size};
-    http_timing_begin(request); /* What is refused from here on counts, too, as in Consul. */
+    /* As in Consul, requests rejected after this point are timed too. */
+    http_timing_begin(request);
     if (!http_acl_check(request) || !http_limit_check(request)) {
         return false;
     }

@@ -1,5 +1,5 @@
-/* The server: accepts connections, keeps their deadlines, counts them by client address, and stops
- * in order. */
+/* The HTTP server object. It accepts connections, tracks their deadlines, counts them per client
+ * address, and shuts down gracefully. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -18,9 +18,10 @@
 enum {
     LISTEN_BACKLOG = 1024,
     DRAIN_POLL_MS = 10,
-    DRAIN_IDLE_MS = 50, /* for requests that are on their way when the server begins to stop */
-    HTTP_DESCRIPTORS_RESERVED_MAX = 1024, /* open files that clients leave to others; fewer than
-                                             4096 in all: a quarter */
+    DRAIN_IDLE_MS = 50, /* Grace period at shutdown for requests that are still in transit. */
+    /* Maximum number of file descriptors that HTTP clients must leave free for other uses. If the
+     * open file limit is below 4096, a quarter of it is reserved. */
+    HTTP_DESCRIPTORS_RESERVED_MAX = 1024,
 };
 
 /* --- buffers --- */
@@ -44,8 +45,11 @@ void http_spare_take(struct http_server *http, struct buffer *buffer)
     }
 }
 
-/* --- deadlines: a heap ordered by heap_key_ms. A connection that gets more time keeps its old key,
- * and is put back when that comes up: so a usual request moves nothing in the heap --- */
+/* --- deadlines ---
+ *
+ * Deadlines are kept in a min-heap ordered by heap_key_ms. When a deadline is extended, the
+ * connection keeps its old key and is reinserted only when that key expires. A typical request
+ * therefore does not change the heap. */
 
 static void heap_place(struct http_server *http, size_t at, struct http_conn *conn)
 {
@@ -121,7 +125,8 @@ static void server_arm_timer(struct http_server *http)
     }
 }
 
-/* Enters the connection with its deadline. False without memory: the caller closes it. */
+/* Adds the connection to the heap, or moves it up if its deadline is now earlier. Returns false if
+ * memory runs out, and the caller then closes the connection. */
 static bool heap_set(struct http_server *http, struct http_conn *conn)
 {
     if (conn->heap_at == SIZE_MAX) {
@@ -175,7 +180,7 @@ static void conn_on_deadline(struct http_conn *conn)
         if (conn->private.phase == HTTP_PHASE_PARKED) {
             http_read_expire(&conn->request);
         } else {
-            /* It is about to be answered, and must not wait again. */
+            /* The request is already being processed. Prevent it from waiting again. */
             conn->private.timed_out = true;
         }
         break;
@@ -186,7 +191,7 @@ static void conn_on_deadline(struct http_conn *conn)
             conn->write_queued = queued;
             http_conn_set_deadline(conn, HTTP_WRITE_TIMEOUT_MS);
         } else {
-            /* The client took less than HTTP_RATE_BYTES: frees the answer. */
+            /* The client has read less than HTTP_RATE_BYTES, so drop it and free the response. */
             http_conn_close(conn);
         }
         break;
@@ -210,7 +215,8 @@ static void server_on_timer(uv_timer_t *timer)
             continue;
         }
         if (conn->deadline_ms > now) {
-            (void)heap_set(http, conn); /* Cannot fail: there is room since the removal above. */
+            /* This cannot fail, because the removal above freed a slot. */
+            (void)heap_set(http, conn);
             continue;
         }
         conn->deadline_ms = UINT64_MAX;
@@ -221,7 +227,7 @@ static void server_on_timer(uv_timer_t *timer)
 
 /* --- clients --- */
 
-/* The list that clients with this address are in. */
+/* Returns the hash bucket for this client address. */
 static struct http_client **client_bucket(struct http_server *http, const unsigned char key[16])
 {
     const size_t bucket_count = sizeof(http->clients) / sizeof(http->clients[0]);
@@ -276,7 +282,7 @@ void http_client_put(struct http_server *http, struct http_client *client)
     free(client);
 }
 
-/* --- life of the server's memory --- */
+/* --- freeing the server --- */
 
 void http_server_maybe_free(struct http_server *http)
 {
@@ -301,9 +307,9 @@ void http_server_maybe_free(struct http_server *http)
 
 /* --- accepting --- */
 
-/* Whether the connection got one of the descriptors that are reserved for the log, the other
- * servers and DNS, so that HTTP clients cannot use up all. The system gives out the lowest free
- * number, so a high one means that few are left. */
+/* Returns true if the connection got one of the file descriptors that are reserved for the Raft
+ * log, other servers and DNS. The kernel always allocates the lowest free number, so a high number
+ * means that few are left. */
 static bool conn_takes_reserve(const struct http_conn *conn)
 {
     const int fd = stream_descriptor(&conn->stream);
@@ -319,7 +325,7 @@ static bool conn_takes_reserve(const struct http_conn *conn)
     return (rlim_t)fd >= limit.rlim_cur - reserved;
 }
 
-/* Refuses a connection of an address that has too many. */
+/* Rejects a connection from an address that has exceeded its connection limit. */
 static void conn_turn_away(struct http_conn *conn)
 {
     http_conn_refuse(conn, 429,
@@ -342,7 +348,8 @@ static bool conn_limit_reached(struct http_conn *conn)
     return limit > 0 && conn->client != NULL && conn->client->count > limit;
 }
 
-/* An address that has too many is not worth a handshake. */
+/* Starts the TLS handshake. A connection over the per-address limit is closed without one, because
+ * handshakes are expensive. */
 static void conn_secure(struct http_conn *conn)
 {
     const struct http_tls *https = conn->http->options.tls;
@@ -365,8 +372,8 @@ static void server_on_connection(struct stream_listener *listener, int status)
     struct http_server *http = listener->context;
 
     if (status < 0) {
-        /* Usually there are no descriptors left. libuv has closed the waiting connections, and goes
-         * on accepting when descriptors are free. */
+        /* The usual cause is a lack of file descriptors. libuv has closed the pending connections,
+         * and resumes accepting when descriptors are available. */
         log_write(LOG_WARN, "agent.http", "failed to accept an HTTP connection: %s",
                   uv_strerror(status));
         return;
@@ -474,9 +481,9 @@ static int server_listen_all(struct http_server *http, const char *scheme, const
     return 0;
 }
 
-/* --- life of the server --- */
+/* --- server lifecycle --- */
 
-/* The configured headers, as they go on the wire. */
+/* Formats the configured response headers, skipping invalid ones. */
 static void server_response_headers(struct http_server *http)
 {
     const char *name;
@@ -495,7 +502,7 @@ static void server_response_headers(struct http_server *http)
 
 uint64_t http_random(struct http_server *http)
 {
-    /* splitmix64: good enough to spread wake-ups; not for secrets. */
+    /* splitmix64 is good enough for jitter, but must not be used for secrets. */
     uint64_t z = (http->random += 0x9e3779b97f4a7c15ULL);
 
     z = (z ^ (z >> 30)) * 0xbf58476d1ce4e5b9ULL;
@@ -519,7 +526,7 @@ int http_server_new(const struct http_options *options, struct http_server **out
     random_bytes(&http->random, sizeof(http->random));
     http->tokens_seed = http_random(http);
     server_response_headers(http);
-    (void)uv_timer_init(http->loop, &http->timer); /* Never fails. */
+    (void)uv_timer_init(http->loop, &http->timer); /* Cannot fail. */
     (void)uv_timer_init(http->loop, &http->drain_timer);
     http->timer.data = http;
     http->drain_timer.data = http;
@@ -579,8 +586,8 @@ static bool server_is_quiet(const struct http_server *http)
     return true;
 }
 
-/* Closes connections with an incomplete request: when the rest of it comes, the parts that would
- * serve it are gone. */
+/* Closes the connections that have no complete request. By the time the rest of a request arrived,
+ * the components that serve it would have been shut down. */
 static void server_close_incomplete(struct http_server *http)
 {
     struct http_conn *next;
@@ -594,8 +601,8 @@ static void server_close_incomplete(struct http_server *http)
     }
 }
 
-/* Closes connections on which no request has begun. Consul's agents learn only from an answer that
- * they are to go elsewhere, so theirs wait for a call as long as the drain may last. */
+/* Closes the connections on which no request has started. Connections of Consul agents stay open
+ * until the drain ends, because only a response can tell such an agent to use another server. */
 static void server_close_idle(struct http_server *http)
 {
     struct http_conn *next;
@@ -647,7 +654,8 @@ void http_server_drain(struct http_server *http, uint64_t timeout_ms, void (*don
         if (conn->private.relay != NULL) {
             http_relay_hurry(conn);
         } else if (conn->agent != NULL && conn->call == NULL && http_conn_sleeps(conn)) {
-            http_conn_close(conn); /* The agent asks another server; its client goes on waiting. */
+            /* The agent retries on another server while its client keeps waiting. */
+            http_conn_close(conn);
         } else if (conn->state == HTTP_CONN_BUSY && conn->private.phase == HTTP_PHASE_PARKED) {
             http_read_expire(&conn->request);
         }

@@ -1,5 +1,5 @@
-/* Slots for snapshots: few are received, and few are made or sent, at one time, since each may be
- * large. A slow client keeps its slot until another client wants one. */
+/* Limits the number of concurrent snapshot uploads and downloads, because each may be large. A slow
+ * client keeps its slot until another client needs one. */
 
 #include <assert.h>
 
@@ -8,8 +8,9 @@
 
 #define MS_PER_S 1000U
 
-/* How many bytes the client has sent, or taken. False: it has no slot of that kind, or the transfer
- * waits for this server, not for the client. */
+/* Stores the number of bytes that the client has uploaded (if `archives` is true) or downloaded.
+ * Returns false if the connection has no such transfer, or if the transfer is waiting for this
+ * server rather than for the client. */
 static bool slot_moved(const struct http_conn *conn, bool archives, uint64_t *bytes)
 {
     if (archives) {
@@ -23,7 +24,7 @@ static bool slot_moved(const struct http_conn *conn, bool archives, uint64_t *by
     const uint64_t read = http_file_read_bytes(conn->file);
     const size_t left = stream_queue_bytes(&conn->stream);
 
-    *bytes = read > left ? read - left : 0; /* The queue may hold the head of the answer, too. */
+    *bytes = read > left ? read - left : 0; /* `left` may include the response head. */
     return true;
 }
 
@@ -40,7 +41,7 @@ bool http_slot_reclaim(struct http_server *http, bool archives)
         log_write(LOG_WARN, "agent.http",
                   "aborted a slow snapshot %s to serve another snapshot request",
                   archives ? "upload" : "download");
-        http_conn_close(conn); /* Frees the slot. */
+        http_conn_close(conn); /* This frees the slot. */
         return true;
     }
     return false;

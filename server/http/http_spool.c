@@ -1,6 +1,7 @@
-/* A body that is too large for memory goes into a file without a name. A worker writes what has
- * come while more is coming, and the connection is read no faster than the worker writes. The
- * handler is called when the whole body is in the file. */
+/* Spools a request body that is too large for memory to an unlinked temporary file.
+ *
+ * A worker thread writes one chunk while the next one arrives, and reading pauses if the worker
+ * falls behind. The handler is called once the whole body is in the file. */
 
 #include <assert.h>
 #include <inttypes.h>
@@ -13,24 +14,27 @@
 #include "server/snapshot/archive.h"
 
 enum {
-    SPOOL_PIECE_BYTES = 128 * 1024, /* written in one go; with as many waiting, reading pauses */
-    SPOOL_DISK_DIVISOR = 4, /* one spool may take this part of the free space: the log needs some */
+    /* Size of one write. Reading pauses while this much more is waiting. */
+    SPOOL_PIECE_BYTES = 128 * 1024,
+    /* A spool may use a quarter of the free disk space, which leaves space for the Raft log. */
+    SPOOL_DISK_DIVISOR = 4,
 };
 
 struct http_spool {
     struct http_server *http;
-    struct http_conn *conn; /* NULL: a handler took the spool, or the connection is gone */
+    /* NULL after a handler has taken the spool or the connection has closed. */
+    struct http_conn *conn;
     const char *folder;
-    uint64_t announced; /* Content-Length; 0: not given */
+    uint64_t announced; /* The Content-Length, or 0 if none was given. */
     struct buffer coming;
-    bool ended; /* the whole body has come */
-    bool freed; /* http_spool_free was called; done when the worker is */
-    bool busy;  /* a worker runs: it owns what is below */
+    bool ended; /* The whole body has arrived. */
+    bool freed; /* http_spool_free was called, and completes when the worker has finished. */
+    bool busy;  /* A worker is running and owns the members below. */
     uv_work_t work;
     struct buffer writing;
     int fd;
-    uint64_t bytes;     /* written to the file */
-    uint64_t bytes_max; /* that the file may have */
+    uint64_t bytes;     /* Bytes written to the file. */
+    uint64_t bytes_max; /* Maximum size of the file. */
     int rc;
     struct errmsg err;
 };
@@ -66,7 +70,7 @@ void http_close_file(uv_loop_t *loop, int fd)
     request = malloc(sizeof(*request));
     if (request == NULL || uv_fs_close(loop, request, fd, spool_on_closed) != 0) {
         free(request);
-        (void)close(fd); /* Its data is not needed: no error matters. */
+        (void)close(fd); /* The data is not needed, so errors do not matter. */
     }
 }
 
@@ -107,7 +111,7 @@ int http_spool_fd(const struct http_spool *spool)
 void http_spool_shut(struct http_spool *spool)
 {
     if (spool->fd >= 0) {
-        (void)close(spool->fd); /* Its data has been read: no error matters. */
+        (void)close(spool->fd); /* The data has been read, so errors do not matter. */
         spool->fd = -1;
     }
 }
@@ -117,7 +121,7 @@ bool http_spool_busy(const struct http_spool *spool)
     return spool->busy;
 }
 
-/* --- in a worker --- */
+/* --- on a worker thread --- */
 
 static int spool_open(struct http_spool *spool)
 {
@@ -129,7 +133,7 @@ static int spool_open(struct http_spool *spool)
     }
     spool->bytes_max = fstatvfs(spool->fd, &disk) == 0
                            ? (uint64_t)disk.f_bavail * disk.f_frsize / SPOOL_DISK_DIVISOR
-                           : UINT64_MAX; /* Writing reports a full disk. */
+                           : UINT64_MAX; /* A write will still report a full disk. */
     return SNAPSHOT_OK;
 }
 
@@ -162,7 +166,7 @@ static void spool_on_work(uv_work_t *work)
     spool->rc = spool_write(spool);
 }
 
-/* --- on the loop --- */
+/* --- on the event loop --- */
 
 static void spool_refuse(struct http_spool *spool)
 {
@@ -175,7 +179,7 @@ static void spool_refuse(struct http_spool *spool)
     conn->private.phase = HTTP_PHASE_HANDLER;
     conn->close_after = conn->close_after || !conn->complete;
     http_reply_text(&conn->request, 500, slice_from_text(spool->err.text));
-    http_conn_leave(conn); /* The answer has freed the spool. */
+    http_conn_leave(conn); /* Sending the response has freed the spool. */
 }
 
 static void spool_start(struct http_spool *spool);
@@ -186,7 +190,7 @@ static void spool_on_written(uv_work_t *work, int status)
     struct http_server *http = spool->http;
     struct http_conn *conn = spool->conn;
 
-    (void)status; /* Not 0 only when cancelled, which never happens. */
+    (void)status; /* This is nonzero only for cancelled work, and the work is never cancelled. */
     spool->busy = false;
     buffer_clear(&spool->writing);
     if (conn == NULL) {
@@ -222,7 +226,7 @@ static void spool_start(struct http_spool *spool)
     spool->http->handles++; /* The server must not be freed before the worker is done. */
     const int rc = uv_queue_work(spool->http->loop, &spool->work, spool_on_work, spool_on_written);
 
-    assert(rc == 0); /* Fails only without a callback. */
+    assert(rc == 0); /* The call can only fail without a callback. */
     (void)rc;
 }
 

@@ -1,16 +1,17 @@
-/* Long listings: read, encoded and sent in pieces, all from one snapshot. Each piece takes a
- * bounded time of one turn of the loop.
+/* Streams long listings. A listing is read from one store snapshot, and is encoded and sent in
+ * chunks that each take a bounded amount of time.
  *
- * A listing is first encoded into memory. A short one is answered like any other result. For a long
- * one, the stream reads on to the end for the index, which stands in the head; then it sends the
- * listing as it encodes it, each piece when the client has taken the last.
+ * A listing is first encoded into memory. If it is short, it is sent like any other result. If it
+ * is long, the stream first reads ahead to the end to compute the index for the response headers.
+ * It then encodes and sends each chunk once the previous one has been written.
  *
- * An open snapshot keeps the database from reusing its free pages. So a slow client must not hold
- * one for long: when it has stalled for HTTP_STREAM_STALL_MS (less while others queue for a
- * snapshot), the stream copies the rest into memory, up to a bound, and closes the snapshot.
+ * An open snapshot prevents the database from reusing free pages, so a slow client must not hold
+ * one for long. After a client has stalled for HTTP_STREAM_STALL_MS (less if other listings are
+ * queued), the stream buffers the rest of the listing, up to a limit, and closes the snapshot.
  *
- * Client addresses share both fairly: the next snapshot goes to the address that has fewest, and
- * when all copies together are too large, the address with the largest share loses a connection. */
+ * Snapshots and buffer memory are shared fairly among client addresses. The next snapshot goes to
+ * the address that holds the fewest. If the buffers grow too large in total, the address that uses
+ * the most memory loses a connection. */
 
 #include <assert.h>
 #include <limits.h>
@@ -27,7 +28,8 @@ static struct http_server *listing_server(const struct http_stream *stream)
     return stream->request->conn->http;
 }
 
-/* Clients of unknown address count as one. */
+/* Returns the client that the stream is charged to. All clients with an unknown address count as
+ * one. */
 static struct http_client *listing_client(const struct http_stream *stream)
 {
     struct http_client *client = stream->request->conn->client;
@@ -35,7 +37,8 @@ static struct http_client *listing_client(const struct http_stream *stream)
     return client != NULL ? client : &listing_server(stream)->nobody;
 }
 
-/* Frees what the piece keeps for the next one. An order (?near) of a long listing is large. */
+/* Frees the state that is kept between chunks. It can be large, for example the sort order for
+ * ?near. */
 static void http_piece_forget(struct http_piece *piece)
 {
     buffer_deinit(&piece->last);
@@ -52,7 +55,7 @@ void http_piece_deinit(struct http_piece *piece)
     *piece = (struct http_piece){0};
 }
 
-/* Nothing more will be read: frees the snapshot, and what was kept for reading on. */
+/* Releases the store snapshot and the read state once nothing more will be read. */
 static void listing_close_snapshot(struct http_stream *stream)
 {
     struct http_server *http = listing_server(stream);
@@ -70,8 +73,7 @@ static void listing_close_snapshot(struct http_stream *stream)
     }
 }
 
-/* Frees the stream. The request is back in the handler's phase, and must be answered or
- * finished. */
+/* Frees the stream. The caller must then respond to the request, park it or finish it. */
 static void listing_free(struct http_stream *stream)
 {
     struct http_server *http = listing_server(stream);
@@ -92,12 +94,12 @@ static void listing_free(struct http_stream *stream)
     free(stream);
 }
 
-/* From here on the stream answers the request. */
+/* Makes the stream responsible for the request's response. */
 static void listing_attach(struct http_stream *stream)
 {
     struct http_request_private *private = stream->request->private;
 
-    memset(&private->wait, 0, sizeof(private->wait)); /* The request watches nothing yet. */
+    memset(&private->wait, 0, sizeof(private->wait)); /* The request has no watches yet. */
     private->phase = HTTP_PHASE_STREAM;
     private->stream = stream;
 }
@@ -126,7 +128,7 @@ void http_stream_cancel(struct http_request *request)
     listing_free(request->private->stream);
 }
 
-/* --- steps: each ends within a bounded time; after one that answers, the stream is gone --- */
+/* --- steps: each takes a bounded time, and a step that ends the response frees the stream --- */
 
 static void listing_fail(struct http_stream *stream, int rc)
 {
@@ -137,7 +139,7 @@ static void listing_fail(struct http_stream *stream, int rc)
         log_write(LOG_ERROR, "agent.http",
                   "aborted a list response, failed to read from the state store: %s",
                   store_strerror(rc));
-        http_conn_close(conn); /* The client notices that the end is missing. */
+        http_conn_close(conn); /* The client detects that the response is truncated. */
         return;
     }
     http_read_unwatch(request);
@@ -148,7 +150,7 @@ static void listing_fail(struct http_stream *stream, int rc)
     http_conn_leave(conn);
 }
 
-/* Opens a snapshot, and watches for changes from here on. */
+/* Opens a store snapshot and, for a blocking query, starts watching for later changes. */
 static void listing_begin(struct http_stream *stream)
 {
     struct http_request *request = stream->request;
@@ -168,13 +170,13 @@ static void listing_begin(struct http_stream *stream)
     stream->piece.out = &stream->body;
     request->private->changed = false;
     if (http_read_blocks(request, 0) && !http_read_watch(request)) {
-        /* Without memory for the watch, it answers with what there is. */
+        /* There is no memory for the watch, so respond with the current result. */
         request->private->timed_out = true;
     }
 }
 
-/* The index is known. True: the client has it already, so the request waits, and the stream is
- * freed. */
+/* Decides whether a blocking query must wait, now that the index is known. If the client already
+ * has this index, frees the stream, parks or restarts the request, and returns true. */
 static bool listing_parks(struct http_stream *stream, uint64_t index)
 {
     struct http_request *request = stream->request;
@@ -220,7 +222,7 @@ static void listing_answer_whole(struct http_stream *stream)
     http_conn_leave(conn);
 }
 
-/* Sends `bytes` as one chunk, behind what http->out has. */
+/* Sends the contents of http->out, followed by `bytes` as one chunk. */
 static void listing_send_chunk(struct http_stream *stream, struct buffer *bytes)
 {
     struct http_conn *conn = stream->request->conn;
@@ -242,7 +244,7 @@ static void listing_send_chunk(struct http_stream *stream, struct buffer *bytes)
     http_body_unref(body);
 }
 
-/* Sends what has been encoded. */
+/* Sends the output that has been encoded so far. */
 static void listing_send(struct http_stream *stream)
 {
     stream->last = stream->piece.done;
@@ -252,7 +254,7 @@ static void listing_send(struct http_stream *stream)
 
 /* --- with gzip --- */
 
-/* What has been encoded, but not compressed. */
+/* Returns the output that has been encoded but not yet compressed. */
 static struct slice listing_rest(const struct http_stream *stream)
 {
     const struct buffer *from = stream->whole != NULL ? &stream->whole->bytes : &stream->body;
@@ -263,7 +265,7 @@ static struct slice listing_rest(const struct http_stream *stream)
                : slice_from(from->data + stream->taken, from->size - stream->taken);
 }
 
-/* Compresses a piece, and sends the result when there is enough of it. */
+/* Compresses the next chunk, and sends the compressed output once enough has accumulated. */
 static void listing_pack(struct http_stream *stream)
 {
     struct slice next = listing_rest(stream);
@@ -278,13 +280,14 @@ static void listing_pack(struct http_stream *stream)
         return;
     }
     stream->taken += next.size;
-    /* The uncompressed size says how fast the client reads the listing. */
+    /* The client's reading speed is measured in uncompressed bytes. */
     stream->sent_bytes += next.size;
     if (all && stream->whole == NULL) {
         buffer_deinit(&stream->body);
         stream->taken = 0;
     }
-    if (stream->last) { /* Frees the compressor before the client has taken the end. */
+    /* Release the compressor now instead of waiting for the client to read the end. */
+    if (stream->last) {
         http_gzip_free(&listing_server(stream)->gzip, stream->gzip);
         stream->gzip = NULL;
     }
@@ -294,7 +297,7 @@ static void listing_pack(struct http_stream *stream)
     }
 }
 
-/* Sends the head alone. */
+/* Sends only the head of a compressed response. */
 static void listing_open_packed(struct http_stream *stream, int status, const char *content_type,
                                 const struct http_meta *meta)
 {
@@ -336,14 +339,14 @@ bool http_stream_pack(struct http_request *request, int status, const char *cont
     stream->whole = http_body_ref(body);
     stream->gzip = gzip;
     listing_attach(stream);
-    request->on_cancel = NULL; /* The handler is done with the request. */
+    request->on_cancel = NULL; /* The handler has finished with the request. */
     request->sleeps = false;
     TAILQ_INSERT_TAIL(&http->streams, stream, entry);
     listing_open_packed(stream, status, content_type, meta);
     return true;
 }
 
-/* Sends the head, and what has been encoded so far. */
+/* Sends the response head and the output that has been encoded so far. */
 static void listing_open(struct http_stream *stream, uint64_t index)
 {
     struct http_request *request = stream->request;
@@ -356,7 +359,7 @@ static void listing_open(struct http_stream *stream, uint64_t index)
     const struct http_meta meta = http_read_meta(request, &result, &stream->freshness);
 
     stream->state = HTTP_STREAM_SEND;
-    stream->piece.indexed = true; /* The head has it, so later pieces need not look for it. */
+    stream->piece.indexed = true; /* The index is in the head, so later chunks can skip it. */
     if (request->private->gzip) {
         stream->gzip = http_gzip_new(&listing_server(stream)->gzip);
     }
@@ -408,7 +411,8 @@ static void listing_give_up(struct http_stream *stream)
     http_conn_close(stream->request->conn);
 }
 
-/* The largest copy of the client address that has most copied bytes. */
+/* Returns the stream with the largest buffer of the client address that has the most buffered
+ * bytes. */
 static struct http_stream *listing_hoarder(struct http_server *http)
 {
     struct http_stream *stream;
@@ -428,8 +432,8 @@ static struct http_stream *listing_hoarder(struct http_server *http)
     return most;
 }
 
-/* Encodes the next piece into memory while the client stalls, so that its snapshot can be
- * closed. */
+/* Encodes the next chunk into memory while the client is stalled, so that the snapshot can be
+ * closed sooner. */
 static void listing_copy(struct http_stream *stream)
 {
     struct http_server *http = listing_server(stream);
@@ -483,11 +487,11 @@ static void listing_go_on(struct http_stream *stream)
         listing_close_snapshot(stream);
     }
     if (stream->body.size == 0) {
-        /* The filter left nothing of this piece, and an empty chunk would end the answer. */
+        /* The filter removed everything, and an empty HTTP chunk would end the response. */
         return;
     }
     if (stream->gzip != NULL) {
-        return; /* The next step compresses it. */
+        return; /* The next step compresses the output. */
     }
     buffer_clear(&listing_server(stream)->out);
     listing_send(stream);
@@ -509,7 +513,7 @@ struct http_stream *http_stream_next(struct http_server *http)
             break;
         }
         if (listing_client(stream)->stream_snapshots < least) {
-            next = stream; /* The first in the queue of that address has waited longest. */
+            next = stream; /* Among equals, the earliest stream in the queue wins. */
         }
     }
     return next;

@@ -1,5 +1,5 @@
-/* Metrics of the HTTP server: how long its endpoints take, under Consul's names
- * (http.GET.v1.kv._), and what its connections do. */
+/* Metrics of the HTTP server. They cover the latency of each endpoint, under Consul's names (such
+ * as http.GET.v1.kv._), and the number of connections and blocking queries. */
 
 #include <stdlib.h>
 #include <string.h>
@@ -8,12 +8,13 @@
 
 /* The metric of one endpoint and method. */
 struct http_timing {
-    const struct http_route *route; /* NULL: free */
+    const struct http_route *route; /* NULL marks a free slot. */
     enum http_method method;
     int metric;
 };
 
-/* A hash table, twice as large as there are routes and methods. Others would not be counted. */
+/* Number of slots in the hash table of endpoint metrics. It is about twice the number of route and
+ * method pairs. Pairs that do not fit are not measured. */
 enum { HTTP_TIMINGS_MAX = 1024 };
 
 static const char *timing_method(enum http_method method)
@@ -37,8 +38,9 @@ static const char *timing_method(enum http_method method)
     return "OTHER";
 }
 
-/* As Consul 1.8 names it: slashes become dots, and what follows a last one "_": http.GET.v1.kv._,
- * for Prometheus http_GET_v1_kv__. */
+/* Registers the metric for the request's endpoint under its Consul 1.8 name. Slashes become dots,
+ * and a prefix route ends in "_". An example is http.GET.v1.kv._, or http_GET_v1_kv__ in
+ * Prometheus. */
 static int timing_add(struct metrics *metrics, const struct http_request *request)
 {
     char name[METRICS_NAME_BYTES_MAX];

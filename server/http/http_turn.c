@@ -1,6 +1,7 @@
-/* Work that gets a bounded time in each turn of the loop: answers to woken requests, and long
- * listings. When one change wakes ten thousand requests, they are answered over several turns, and
- * heartbeats, log and other clients are served in between. */
+/* Schedules woken blocking queries and long listings within a time budget per event loop iteration.
+ *
+ * If one change wakes ten thousand requests, their responses are spread over several iterations.
+ * Heartbeats, the Raft log and other clients are served in between. */
 
 #include <assert.h>
 #include <string.h>
@@ -9,7 +10,7 @@
 
 #define NS_PER_US 1000U
 
-/* --- answers that several requests share --- */
+/* --- responses that several requests share --- */
 
 static void shared_drop(struct http_shared *shared)
 {
@@ -20,8 +21,8 @@ static void shared_drop(struct http_shared *shared)
     buffer_clear(&shared->headers);
 }
 
-/* Everything that the answer depends on, beside the store. Not ?index and ?wait, which only say
- * when it comes. */
+/* Appends a cache key with everything that the response depends on, other than the store. ?index
+ * and ?wait are left out because they only affect when the response is sent. */
 static void shared_identity(struct buffer *out, const struct http_request *request)
 {
     buffer_put_string(out, request->caller.rights == NULL ? SLICE_EMPTY
@@ -39,12 +40,13 @@ static void shared_identity(struct buffer *out, const struct http_request *reque
         buffer_put_u8(out, param->has_value);
         buffer_put_string(out, param->value);
         if (slice_equal(param->value, SLICE_LITERAL("_agent")) && request->conn->agent != NULL) {
-            buffer_append_text(out, http_agent_node(request)); /* It means another one for each. */
+            /* "_agent" names a different node for each agent. */
+            buffer_append_text(out, http_agent_node(request));
         }
     }
 }
 
-/* The last log index that the store has; 0: reading it failed. */
+/* Returns the last Raft index that the store has applied, or 0 if it cannot be read. */
 static uint64_t shared_applied(struct http_server *http)
 {
     uint64_t term;
@@ -64,7 +66,7 @@ bool http_shared_find(struct http_request *request)
 {
     struct http_server *http = request->conn->http;
     const struct http_shared *shared = &http->shared;
-    struct buffer *identity = &http->command; /* Free to use: no handler runs. */
+    struct buffer *identity = &http->command; /* This buffer is unused while no handler runs. */
 
     if (!shared->kept || shared->run != request->private->spec.run ||
         shared->piece != request->private->spec.piece) {
@@ -76,7 +78,7 @@ bool http_shared_find(struct http_request *request)
         shared->applied_index == 0 || shared_applied(http) != shared->applied_index) {
         return false;
     }
-    /* Keeps its own headers, such as X-Cache, and adds those of the shared answer. */
+    /* Keep the request's own headers, such as X-Cache, and add those of the shared response. */
     request->private->headers.size = request->private->headers_before;
     buffer_append_slice(&request->private->headers, buffer_slice(&shared->headers));
     return true;
@@ -163,20 +165,20 @@ static bool streams_can_step(const struct http_server *http)
     return http->stream_snapshots < HTTP_STREAMS_MAX && !TAILQ_EMPTY(&http->streams_queued);
 }
 
-/* Gives each stream that can go on a step in turn, until the time is over. */
+/* Steps the runnable streams round-robin until `until_ns`. */
 static void streams_turn(struct http_server *http, uint64_t until_ns)
 {
     do {
         struct http_stream *stream = http_stream_next(http);
 
         if (stream != NULL) {
-            http_stream_step(stream); /* It opens a snapshot, and leaves the queue. */
+            http_stream_step(stream); /* This opens a snapshot and dequeues the stream. */
             continue;
         }
         stream = TAILQ_FIRST(&http->streams);
 
         TAILQ_REMOVE(&http->streams, stream,
-                     entry); /* To the end: the next stream gets the next step. */
+                     entry); /* Rotate the list, so that another stream runs next. */
         TAILQ_INSERT_TAIL(&http->streams, stream, entry);
         if (http_stream_can_step(stream)) {
             http_stream_step(stream);
@@ -184,7 +186,7 @@ static void streams_turn(struct http_server *http, uint64_t until_ns)
     } while (streams_can_step(http) && uv_hrtime() < until_ns);
 }
 
-/* --- the turn --- */
+/* --- scheduling --- */
 
 static void turn_on_idle(uv_idle_t *idle)
 {
@@ -235,7 +237,7 @@ void http_turn_init(struct http_server *http)
     TAILQ_INIT(&http->streams);
     TAILQ_INIT(&http->streams_queued);
     TAILQ_INIT(&http->follows);
-    (void)uv_idle_init(http->loop, &http->idle); /* Cannot fail, nor can the next one. */
+    (void)uv_idle_init(http->loop, &http->idle); /* Neither of these calls can fail. */
     (void)uv_timer_init(http->loop, &http->stream_timer);
     http->idle.data = http;
     http->stream_timer.data = http;

@@ -1,4 +1,4 @@
-/* Writes: proposes a command, and answers with its outcome. */
+/* Serves writes by proposing a command to Raft and responding with its result. */
 
 #include <assert.h>
 #include <string.h>
@@ -11,7 +11,8 @@ static void write_answer(struct http_request *request, const struct command_resu
     http_reply_json(request, result->ok ? SLICE_LITERAL("true") : SLICE_LITERAL("false"));
 }
 
-/* Consul has no such bound. A 503 with Retry-After is what every client knows to try again. */
+/* Responds to a write that found the queue full. Consul has no such limit, so this uses 503 with
+ * Retry-After, the standard way to ask a client to retry. */
 static void write_busy(struct http_request *request)
 {
     buffer_append_text(&request->private->headers, "Retry-After: 1\r\n");
@@ -33,7 +34,7 @@ static void write_on_done(void *context, enum replica_error error,
             metrics_count(request->conn->http->options.metrics, METRIC_CLIENT_RPC_FAILED, 1);
             http_reply_failure(request, 0, replica_strerror(error));
         } else if (result->status == COMMAND_REFUSED) {
-            /* Exactly as the state machine says it: clients compare the beginning. */
+            /* Send the state machine's text unchanged, because clients match on its prefix. */
             http_reply_failure(request, 0, result->error.text);
         } else if (result->status == COMMAND_DENIED) {
             http_reply_text(request, 403, slice_from_text(result->error.text));
@@ -87,7 +88,7 @@ bool http_write_authorize(struct http_request *request, struct slice command)
         rc = command_authorize(&http->txn, &request->caller, command, &err);
         store_read_reset(&http->txn);
     }
-    /* A client agent would take a 500 for a failure, and try again. */
+    /* A client agent would retry after a 500, so a missing object is reported to it as a denial. */
     if (rc == CALLER_EDENIED || (rc == CALLER_EMISSING && request->private->route->agents_only)) {
         http_reply_denied(request);
     } else if (rc != 0) {

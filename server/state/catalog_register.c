@@ -65,8 +65,8 @@ static int check_node_id(struct slice id, struct errmsg *err)
 static int check_name(const char *what, struct slice name, struct errmsg *err)
 {
     if (name.size > 0 && !catalog_name_valid(name)) {
-        return errmsg_set(err, CATALOG_EINVAL, "%s is longer than %d bytes or holds a NUL", what,
-                          CATALOG_NAME_BYTES_MAX);
+        return errmsg_set(err, CATALOG_EINVAL, "%s is longer than %d bytes or contains a NUL byte",
+                          what, CATALOG_NAME_BYTES_MAX);
     }
     return 0;
 }

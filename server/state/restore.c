@@ -264,10 +264,12 @@ static int head_expect(struct store_txn *txn, const struct uuid *id, struct rest
     const int rc = head_get(txn, out);
 
     if (rc == STORE_ENOTFOUND) {
-        return errmsg_set(err, RESTORE_EINVAL, "the restore took too long and was given up");
+        return errmsg_set(err, RESTORE_EINVAL,
+                          "the restore timed out and was discarded; run it again");
     }
     if (rc == 0 && !uuid_equal(&out->id, id)) {
-        return errmsg_set(err, RESTORE_EINVAL, "another restore has begun meanwhile");
+        return errmsg_set(err, RESTORE_EINVAL,
+                          "the restore was cancelled because another restore has started");
     }
     return rc;
 }
@@ -510,7 +512,7 @@ static int node_id_claim(struct store_txn *txn, struct slice key, struct slice v
     if (rc == STORE_ENOTFOUND) {
         rc = store_put(txn, STORE_STAGED, buffer_slice(&staged), key);
     } else if (rc == STORE_OK && !slice_equal(holder, key)) {
-        rc = errmsg_set(err, RESTORE_EINVAL, "two nodes of the state have the same id");
+        rc = errmsg_set(err, RESTORE_EINVAL, "the snapshot contains two nodes with the same ID");
     }
     buffer_deinit(&staged);
     return rc;
@@ -540,8 +542,9 @@ static int staged_check(struct store_txn *txn, const struct restore_sum *expecte
         restore_sum_add(&sum, table, key, value);
         rc = record_fits(txn, table, key, value);
         if (rc == STORE_ENOTFOUND) {
-            rc = errmsg_set(err, RESTORE_EINVAL,
-                            "the state refers to a node, service or session that it lacks");
+            rc = errmsg_set(
+                err, RESTORE_EINVAL,
+                "the snapshot refers to a node, service or session that it does not contain");
         }
         if (rc == STORE_OK && table == STORE_NODE) {
             rc = node_id_claim(txn, key, value, err);
@@ -555,7 +558,8 @@ static int staged_check(struct store_txn *txn, const struct restore_sum *expecte
         return rc;
     }
     if (sum.records != expected->records || sum.hash != expected->hash) {
-        return errmsg_set(err, RESTORE_EINVAL, "part of the state has not arrived");
+        return errmsg_set(err, RESTORE_EINVAL,
+                          "part of the snapshot did not reach the servers; run the restore again");
     }
     return STORE_OK;
 }

@@ -117,7 +117,7 @@ static int txn_kv_get_tree(struct txn_run_state *run, const struct txn_op *op)
     }
     kv_scan_end(&scan);
     if (rc == 0) {
-        return txn_refuse_text(run, "Result too large, ask for a longer prefix");
+        return txn_refuse_text(run, "Result too large: use a longer prefix");
     }
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }

@@ -241,7 +241,8 @@ static void incomplete_or_contradicting_restores_change_nothing(void **state)
     (void)step(&fixture, 30, COMMAND_RESTORE_BEGIN, &restore_id, SLICE_EMPTY, NULL);
     result = step(&fixture, 31, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &sum);
     assert_int_equal(result.status, COMMAND_REFUSED);
-    assert_string_equal(result.error.text, "part of the state has not arrived");
+    assert_string_equal(result.error.text,
+                        "part of the snapshot did not reach the servers; run the restore again");
 
     /* A service without its node. */
     (void)step(&fixture, 32, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&only_service), NULL);
@@ -252,7 +253,8 @@ static void incomplete_or_contradicting_restores_change_nothing(void **state)
     (void)step(&fixture, 34, COMMAND_RESTORE_BEGIN, &other_id, SLICE_EMPTY, NULL);
     result = step(&fixture, 35, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), NULL);
     assert_int_equal(result.status, COMMAND_REFUSED);
-    assert_string_equal(result.error.text, "another restore has begun meanwhile");
+    assert_string_equal(result.error.text,
+                        "the restore was cancelled because another restore has started");
     /* Somebody else's abort does not concern it; its own does. */
     (void)step(&fixture, 36, COMMAND_RESTORE_ABORT, &restore_id, SLICE_EMPTY, NULL);
     (void)step(&fixture, 37, COMMAND_RESTORE_ADD, &other_id, buffer_slice(&records), NULL);
@@ -296,7 +298,7 @@ static void two_nodes_of_one_id_are_refused(void **state)
         const struct command_result result =
             step(&fixture, index, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &sum);
         assert_int_equal(result.status, COMMAND_REFUSED);
-        assert_string_equal(result.error.text, "two nodes of the state have the same id");
+        assert_string_equal(result.error.text, "the snapshot contains two nodes with the same ID");
     }
     for (size_t i = 0; i < 2; i++) {
         buffer_clear(&command);

@@ -224,10 +224,11 @@ static void line_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
         upstream->line = NULL; /* What it has to answer it still will. */
     }
     if (server != NULL && reason != MUX_STOPPING) {
-        log_write(LOG_ERROR, LOG_MODULE, "server refuses this agent: name=%s address=%s:%u %s",
-                  server->name, server->address, server->port,
-                  reason == MUX_OTHER_DATACENTER ? "it is of another datacenter"
-                                                 : "it does not understand our hello");
+        log_write(LOG_ERROR, LOG_MODULE,
+                  "server rejected this agent: name=%s address=%s:%u reason=\"%s\"", server->name,
+                  server->address, server->port,
+                  reason == MUX_OTHER_DATACENTER ? "the server is in another datacenter"
+                                                 : "the server did not accept the handshake");
     }
     if (server != NULL) {
         server->retry_ms =
@@ -743,7 +744,8 @@ static void call_on_answer(void *context, struct slice bytes)
 
     buffer_append_slice(&call->answer, bytes);
     if (call->answer.failed || call->answer.size > call->answer_bytes_max) {
-        call_fail(call, call->answer.failed ? "out of memory" : "the server's answer is too long");
+        call_fail(call,
+                  call->answer.failed ? "out of memory" : "the server's response is too large");
     }
 }
 
@@ -764,7 +766,7 @@ static void call_on_end(void *context, const char *problem)
     answer_begin(&parsed, false, call->answer_bytes_max, UINT64_MAX);
     if ((!answer_feed(&parsed, all, &problem) && !answer_end(&parsed)) || problem != NULL ||
         !answer_has_status(&parsed) || body == NULL) {
-        call_fail(call, problem != NULL ? problem : "the server's answer is malformed");
+        call_fail(call, problem != NULL ? problem : "the server's response is malformed");
     } else {
         call_end(call, &(struct upstream_answer){
                            .status = answer_status(&parsed),
@@ -782,7 +784,7 @@ static const struct upstream_handlers call_handlers = {
 
 static void call_on_timer(uv_timer_t *timer)
 {
-    call_fail(timer->data, "the server does not answer");
+    call_fail(timer->data, "timed out waiting for the server's response");
 }
 
 struct upstream_call *upstream_call(struct upstream *upstream,

@@ -59,8 +59,9 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
     char peer_id[UUID_TEXT_BYTES + 1];
 
     if (strcmp(peer->datacenter, self->datacenter) != 0) {
-        (void)snprintf(reason, reason_bytes, "server %s is of datacenter '%s', this one of '%s'",
-                       peer->name, peer->datacenter, self->datacenter);
+        (void)snprintf(reason, reason_bytes,
+                       "server %s is in datacenter '%s', but server %s is in datacenter '%s'",
+                       peer->name, peer->datacenter, self->name, self->datacenter);
         return false;
     }
     if (uuid_is_zero(&self->cluster_id) || uuid_is_zero(&peer->cluster_id) ||
@@ -70,8 +71,8 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
     uuid_format(&self->cluster_id, own_id);
     uuid_format(&peer->cluster_id, peer_id);
     (void)snprintf(reason, reason_bytes,
-                   "server %s is of cluster %s, server %s is of cluster %s: to join the other's, "
-                   "stop the server that is to, empty its data_dir and start it again",
+                   "server %s belongs to cluster %s, but server %s belongs to cluster %s; to move "
+                   "a server to the other cluster, stop it, empty its data_dir and restart it",
                    peer->name, peer_id, self->name, own_id);
     return false;
 }

@@ -315,7 +315,7 @@ static void link_on_hello_again(struct link *link, struct slice payload)
     struct link_identity peer;
 
     if (!hello_get(payload, &peer) || !uuid_equal(&peer.id, &link->peer.id)) {
-        link_fail(link, "the other side sent a malformed hello");
+        link_fail(link, "the peer sent a malformed handshake");
         return;
     }
     link->peer.cluster_id = peer.cluster_id;
@@ -325,7 +325,7 @@ static void link_on_hello_again(struct link *link, struct slice payload)
 static void link_on_hello(struct link *link, struct slice payload)
 {
     if (!hello_get(payload, &link->peer)) {
-        link_fail(link, "the other side sent a malformed hello");
+        link_fail(link, "the peer sent a malformed handshake");
         return;
     }
     if (!link_check_peer(link)) {
@@ -377,7 +377,7 @@ static void link_on_frame(struct link *link, uint8_t type, struct slice payload)
     } else if (type == LINK_TYPE_HELLO) {
         link_on_hello(link, payload);
     } else {
-        link_fail(link, "the other side did not begin with a hello");
+        link_fail(link, "the peer sent data before the handshake");
     }
 }
 
@@ -436,7 +436,7 @@ static void link_on_read(struct stream *stream, ssize_t count)
     struct link *link = link_from(stream->context);
 
     if (count < 0) {
-        link_fail(link, count == UV_EOF ? "closed by the other side"
+        link_fail(link, count == UV_EOF ? "connection closed by peer"
                                         : stream_strerror(stream, (int)count));
         return;
     }
@@ -537,7 +537,7 @@ static void link_connect(struct link *link, const struct sockaddr *address)
     link->state = LINK_CONNECTING;
     /* The last socket may still be closing; its memory is needed, so try a little later. */
     if (link->stream.closing) {
-        link_fail(link, "the last connection is still closing");
+        link_fail(link, "the previous connection is still closing");
         return;
     }
     link->handles_open++;
@@ -571,7 +571,7 @@ static void link_on_resolved(uv_getaddrinfo_t *request, int status, struct addri
 
     if (!link->freed && link->state == LINK_RESOLVING) {
         if (status < 0 || found == NULL) {
-            link_fail(link, status < 0 ? uv_strerror(status) : "name has no address");
+            link_fail(link, status < 0 ? uv_strerror(status) : "the host name has no IP address");
         } else {
             link_connect(link, link_choose_address(link, found)->ai_addr);
         }
@@ -657,7 +657,8 @@ int link_dial(uv_loop_t *loop, const char *address, uint16_t default_port,
     if (!link_split_address(address, default_port, link->host_name, sizeof(link->host_name),
                             &link->port)) {
         link_free(link);
-        return errmsg_set(err, STORE_EIO, "'%s' is not an address (host or host:port)", address);
+        return errmsg_set(err, STORE_EIO, "invalid address '%s': expected host or host:port",
+                          address);
     }
     link_endpoint(link->address, sizeof(link->address), link->host_name, link->port);
     /* From the timer, so that no handler runs inside this call. */

@@ -481,7 +481,7 @@ static void mux_conn_flush(struct mux_conn *conn)
     struct buffer *out = &conn->mux.out;
 
     if (out->size > MUX_CONN_QUEUE_BYTES_MAX + MUX_CONN_CONTROL_BYTES_MAX) {
-        mux_conn_fail(conn, "the other side does not read the answers to its frames");
+        mux_conn_fail(conn, "the peer is not reading from the connection");
     }
     if (conn->writing || out->size == 0 || conn->state == MUX_CONN_CONNECTING ||
         conn->state == MUX_CONN_DOWN) {
@@ -658,7 +658,7 @@ static void mux_conn_on_read(struct stream *stream, ssize_t count)
     struct slice bytes = slice_from(mux_conn_input, count > 0 ? (size_t)count : 0);
 
     if (count < 0) {
-        mux_conn_fail(conn, count == UV_EOF ? "closed by the other side"
+        mux_conn_fail(conn, count == UV_EOF ? "connection closed by peer"
                                             : stream_strerror(stream, (int)count));
         return;
     }
@@ -676,7 +676,7 @@ static void mux_conn_on_read(struct stream *stream, ssize_t count)
     }
     if (!mux_feed(&conn->mux, bytes)) {
         mux_conn_flush(conn); /* Says why. */
-        mux_conn_fail(conn, "the other side sent malformed frames");
+        mux_conn_fail(conn, "the peer sent a malformed frame");
     }
     if (greeted && conn->handlers != NULL && !conn->mux.leaves) {
         conn->handlers->on_up(conn);
@@ -896,7 +896,7 @@ static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
     case MUX_CONN_UP:
         if (conn->asked_ms != 0) {
             if (duration_since_ms(conn->asked_ms, now_ms) >= MUX_CONN_ANSWER_MS) {
-                mux_conn_fail(conn, "does not answer");
+                mux_conn_fail(conn, "no response to ping");
             }
         } else if (conn->mux.opens && duration_since_ms(conn->heard_ms, now_ms) >= silent_ms) {
             mux_ping(&conn->mux);

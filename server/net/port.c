@@ -158,8 +158,8 @@ static bool port_admit(struct port *port, struct stream *stream)
         client->refused = true;
         (void)uv_ip_name((const struct sockaddr *)&from, ip, sizeof(ip));
         log_write(LOG_WARN, LOG_MODULE,
-                  "refused a connection to the server port, its address has too many: from=%s "
-                  "limit=%u",
+                  "refused a connection to the server port, the address exceeds "
+                  "limits.rpc_max_conns_per_client: from=%s limit=%u",
                   ip, port->per_address_max);
     }
     return false;
@@ -211,8 +211,10 @@ static void guest_on_secure(struct stream *stream, int status)
 
     guest->keyed = guest->said[0] == PORT_BYTE_KEY;
     if (status != 0) {
-        guest_refuse(guest, guest->keyed ? "it has none of our gossip keys"
-                                         : stream_strerror(stream, status));
+        guest_refuse(
+            guest, guest->keyed
+                       ? "the peer has none of this server's gossip keys; check its encrypt setting"
+                       : stream_strerror(stream, status));
     } else if (stream_read_start(stream) != 0) {
         guest_end(guest);
     }
@@ -223,8 +225,9 @@ static void guest_secure(struct port_guest *guest, bool by_key)
     const struct trust *trust = guest->port->trust;
 
     if ((by_key ? trust->keyed : trust->certified) == NULL) {
-        guest_refuse(guest, by_key ? "it comes with a gossip key, and encrypt is not set here"
-                                   : "it speaks TLS, and cert_file is not set here");
+        guest_refuse(guest,
+                     by_key ? "the peer uses a gossip key, but encrypt is not set on this server"
+                            : "the peer uses TLS, but cert_file is not set on this server");
         return;
     }
     struct tls *tls =
@@ -251,17 +254,17 @@ static const char *guest_objection(const struct port_guest *guest, uint8_t proto
         struct sockaddr_storage from;
 
         if (protocol > PORT_BYTE_SNAPSHOT) {
-            return "it has not shown the gossip key";
+            return "the peer did not authenticate with the gossip key; check its encrypt setting";
         }
         if (trust->keyless.count == 0 || stream_peer(&guest->stream, &from) != 0 ||
             !cidr_list_admits(&trust->keyless, &from)) {
-            return "Consul's agents cannot show the gossip key, and the address is not in "
-                   "consul_agent_cidrs";
+            return "Consul agents cannot authenticate with the gossip key, and this address is not "
+                   "in consul_agent_cidrs";
         }
     }
     if (protocol == PORT_BYTE_LINK && trust->verify_server_hostname && certified &&
         !tls_peer_is(guest->stream.tls, trust->server_name)) {
-        return "it speaks as a server, and its certificate is not a server's";
+        return "the peer connects as a server, but its certificate is not a server certificate";
     }
     return NULL;
 }
@@ -378,7 +381,7 @@ int port_new(uv_loop_t *loop, const char *ip, uint16_t number, struct port **out
     struct sockaddr_storage address;
 
     if (stream_address(ip, number, &address) != 0) {
-        return errmsg_set(err, UV_EINVAL, "'%s' is not an IP address to listen on", ip);
+        return errmsg_set(err, UV_EINVAL, "cannot listen on '%s': not an IP address", ip);
     }
     struct port *port = calloc(1, sizeof(*port));
 

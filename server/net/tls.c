@@ -48,12 +48,12 @@ static int tls_believe_folder(X509_STORE *store, const char *path, struct errmsg
     int rc = 0;
 
     if (folder == NULL) {
-        return errmsg_set_errno(err, -1, "open %s", path);
+        return errmsg_set_errno(err, -1, "cannot open the CA directory %s", path);
     }
     while (rc == 0 && (entry = readdir(folder)) != NULL) {
         (void)snprintf(name, sizeof(name), "%s/%s", path, entry->d_name);
         if (entry->d_name[0] != '.' && X509_STORE_load_file(store, name) != 1) {
-            rc = tls_context_fail(err, "load authorities from", name);
+            rc = tls_context_fail(err, "cannot load CA certificates from", name);
         }
     }
     (void)closedir(folder); /* Only read from. */
@@ -126,7 +126,7 @@ static int tls_context_load(SSL_CTX *ssl, const struct tls_options *options, str
         ERR_clear_error();
     }
     if (options->ca_file != NULL && SSL_CTX_load_verify_file(ssl, options->ca_file) != 1) {
-        return tls_context_fail(err, "load authorities from", options->ca_file);
+        return tls_context_fail(err, "cannot load CA certificates from", options->ca_file);
     }
     if (certificate != NULL && SSL_CTX_use_certificate_chain_file(ssl, certificate) != 1) {
         return tls_context_fail(err, "Failed to load cert/key pair: certificate", certificate);
@@ -435,7 +435,7 @@ static int tls_fail(struct tls *tls)
         (void)errmsg_set(&tls->problem, 0, "x509: %s", X509_verify_cert_error_string(verified));
     } else {
         (void)errmsg_set(&tls->problem, 0, "tls: %s",
-                         code == 0 ? "the connection ended" : ERR_reason_error_string(code));
+                         code == 0 ? "connection closed" : ERR_reason_error_string(code));
     }
     ERR_clear_error();
     return UV_EPROTO;

@@ -38,7 +38,7 @@ def test_a_server_of_another_datacenter_is_named_once():
 
         def lines():
             return [line for line in stranger.log().split("---- started")[-1].splitlines()
-                    if "is of datacenter 'dc2'" in line]
+                    if "is in datacenter 'dc2', but" in line]
         wait_for("the complaint", lines, 60)
         time.sleep(6)
         assert len(lines()) <= 3  # One for each address that it joins, and one for the port of the servers.

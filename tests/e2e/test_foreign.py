@@ -51,10 +51,10 @@ def test_a_server_of_a_dead_cluster_joins_another_one_only_with_an_empty_data_di
         stray.joins = [server.address for server in ours.servers]
         stray.start()
         wait_for("a refusal in the server's log",
-                 lambda: "is of cluster " + own in stray.log() and "data_dir" in stray.log(), 60)
+                 lambda: "belongs to cluster " + own in stray.log() and "data_dir" in stray.log(), 60)
         for server in ours.servers:
             wait_for("a refusal in the log of " + server.name,
-                     lambda log=server.log: "is of cluster " + other in log() and "data_dir" in log(), 60)
+                     lambda log=server.log: "belongs to cluster " + other in log() and "data_dir" in log(), 60)
         assert len(ours.configuration()) == 3
         assert stray.name not in {one["Name"] for one in ours.servers[0].get_json("/v1/agent/members")}
         assert stray.get_json("/v1/kv/k/ours/?keys&stale") is None

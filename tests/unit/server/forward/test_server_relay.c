@@ -502,7 +502,7 @@ static void test_calls_of_the_agent_itself(void **state)
     assert_int_equal(read.index, fixture->replica.index);
     assert_int_equal(late.status, 0);
     assert_int_equal(large.status, 0);
-    assert_string_equal(large.body, "the server's answer is too long");
+    assert_string_equal(large.body, "the server's response is too large");
 
     relay_kill(relay_used(relay)); /* The one that waits moves on. */
     turns(fixture, 20);

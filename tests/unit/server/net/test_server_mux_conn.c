@@ -333,7 +333,7 @@ static void test_silent_peer_is_left(void **state)
     mux_conn_tick(client->mux_conn, now_ms + 9999 + 2 * MUX_CONN_ANSWER_MS, false);
     assert_null(client->down);
     mux_conn_tick(client->mux_conn, now_ms + 10000 + 2 * MUX_CONN_ANSWER_MS, false);
-    assert_string_equal(client->down, "does not answer");
+    assert_string_equal(client->down, "no response to ping");
     loop_until(&fixture->loop, client->ends[0].status == UV_ECONNRESET);
     fixture_close(fixture);
 }

@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "server/agent/agent.h"
+#include "server/base/file.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
 
@@ -77,81 +78,23 @@ static bool agent_store_path(const struct agent_store *store, enum agent_store_f
 
 /* --- on the pool --- */
 
-static int agent_store_sync_folder(const struct agent_store *store, enum agent_store_folder folder)
-{
-    char path[AGENT_STORE_PATH_BYTES_MAX];
-    int rc = 0;
-
-    if (folder == AGENT_STORE_STATES) {
-        return 0;
-    }
-    if (!agent_store_path(store, folder, "", path)) {
-        return ENAMETOOLONG;
-    }
-    const int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (fd < 0) {
-        return errno;
-    }
-    if (fsync(fd) != 0) {
-        rc = errno;
-    }
-    (void)close(fd); /* Nothing was written through it. */
-    return rc;
-}
-
-static int agent_store_write_file(const char *path, const char *text, bool synced)
-{
-    const size_t size = strlen(text);
-    size_t written = 0;
-    int rc = 0;
-    const int fd = open(path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
-
-    if (fd < 0) {
-        return errno;
-    }
-    while (rc == 0 && written < size) {
-        const ssize_t count = write(fd, text + written, size - written);
-        if (count >= 0) {
-            written += (size_t)count;
-        } else if (errno != EINTR) {
-            rc = errno;
-        }
-    }
-    if (rc == 0 && synced && fsync(fd) != 0) {
-        rc = errno;
-    }
-    if (close(fd) != 0 && rc == 0) {
-        rc = errno;
-    }
-    return rc;
-}
-
 static int agent_store_run(const struct agent_store *store, const struct agent_store_job *job)
 {
+    const bool durable = job->folder != AGENT_STORE_STATES;
+    char directory[AGENT_STORE_PATH_BYTES_MAX];
     char path[AGENT_STORE_PATH_BYTES_MAX];
-    char temporary[AGENT_STORE_PATH_BYTES_MAX];
-    char temporary_name[AGENT_STORE_NAME_BYTES + 4];
 
-    (void)snprintf(temporary_name, sizeof(temporary_name), "%s.tmp", job->name);
-    if (!agent_store_path(store, job->folder, job->name, path) ||
-        !agent_store_path(store, job->folder, temporary_name, temporary)) {
+    if (!agent_store_path(store, job->folder, "", directory) ||
+        !agent_store_path(store, job->folder, job->name, path)) {
         return ENAMETOOLONG;
     }
-    if (job->text == NULL) {
-        if (unlink(path) != 0 && errno != ENOENT) {
-            return errno;
-        }
-        return agent_store_sync_folder(store, job->folder);
+    if (job->text != NULL) {
+        return file_replace(directory, job->name, slice_from_text(job->text), durable);
     }
-    const int rc = agent_store_write_file(temporary, job->text, job->folder != AGENT_STORE_STATES);
-    if (rc != 0) {
-        (void)unlink(temporary); /* If it stays, the next start skips it. */
-        return rc;
-    }
-    if (rename(temporary, path) != 0) {
+    if (unlink(path) != 0 && errno != ENOENT) {
         return errno;
     }
-    return agent_store_sync_folder(store, job->folder);
+    return durable ? file_sync_directory(directory) : 0;
 }
 
 static void agent_store_on_work(uv_work_t *work)

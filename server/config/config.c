@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "kv/util/buffer.h"
+#include "server/base/file.h"
 #include "server/base/json.h"
 #include "server/config/config_internal.h"
 
@@ -22,8 +23,6 @@ struct config_sources {
     char **argv; /* owned copies */
     struct config_settings settings;
 };
-
-enum { CONFIG_READ_BYTES = 65536 }; /* bytes per read call */
 
 /* Records a failure to read one source, so that the remaining sources can still be checked. */
 static void config_note(struct config_settings *settings, int rc, const struct errmsg *err)
@@ -61,32 +60,18 @@ static bool config_has_suffix(const char *name, const char *suffix)
 static int config_read_text(const char *path, struct buffer *text, struct errmsg *err)
 {
     const int fd = open(path, O_RDONLY | O_CLOEXEC);
-    ssize_t count = 1;
 
     if (fd < 0) {
         return errmsg_set_errno(err, -1, "config: Open failed on %.300s", path);
     }
-    while (count > 0 && text->size <= CONFIG_FILE_BYTES_MAX) {
-        char *at = buffer_reserve(text, CONFIG_READ_BYTES);
-
-        if (at == NULL) {
-            errno = ENOMEM;
-            count = -1;
-            break;
-        }
-        count = read(fd, at, CONFIG_READ_BYTES);
-        if (count < 0 && errno == EINTR) {
-            count = 1;
-            continue;
-        }
-        text->size += count > 0 ? (size_t)count : 0;
-    }
     int rc = 0;
-    if (count < 0) {
-        rc = errmsg_set_errno(err, -1, "config: Read failed on %.300s", path);
-    } else if (text->size > CONFIG_FILE_BYTES_MAX) {
+
+    errno = file_read_fd(fd, CONFIG_FILE_BYTES_MAX, text);
+    if (errno == EFBIG) {
         rc = errmsg_set(err, -1, "config: %.300s is larger than %d bytes", path,
                         CONFIG_FILE_BYTES_MAX);
+    } else if (errno != 0) {
+        rc = errmsg_set_errno(err, -1, "config: Read failed on %.300s", path);
     }
     (void)close(fd); /* The file was only read. */
     return rc;

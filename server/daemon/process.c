@@ -22,6 +22,7 @@
 #include <unistd.h>
 #include <uv.h>
 
+#include "server/base/file.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/base/version.h"
@@ -168,32 +169,8 @@ int process_lock_folder(const char *path, int *lock_fd, struct errmsg *err)
 
 int process_write_file(const char *dir, const char *name, const char *text, struct errmsg *err)
 {
-    char file[4096], temporary[4096];
-    int rc = 0;
-
-    (void)snprintf(file, sizeof(file), "%s/%s", dir, name);
-    (void)snprintf(temporary, sizeof(temporary), "%s/%s.tmp", dir, name);
-    const int fd = open(temporary, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
-    if (fd < 0) {
-        return errmsg_set_errno(err, -1, "cannot create %.300s", temporary);
-    }
-    if (write(fd, text, strlen(text)) != (ssize_t)strlen(text) || fsync(fd) != 0) {
-        rc = errmsg_set_errno(err, -1, "cannot write %.300s", temporary);
-    }
-    if (close(fd) != 0 && rc == 0) {
-        rc = errmsg_set_errno(err, -1, "cannot write %.300s", temporary);
-    }
-    if (rc == 0 && rename(temporary, file) != 0) {
-        rc = errmsg_set_errno(err, -1, "cannot rename %.300s to %s", temporary, name);
-    }
-    const int dir_fd = rc == 0 ? open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC) : -1;
-    if (rc == 0 && (dir_fd < 0 || fsync(dir_fd) != 0)) {
-        rc = errmsg_set_errno(err, -1, "cannot sync %.300s", dir);
-    }
-    if (dir_fd >= 0) {
-        (void)close(dir_fd); /* nothing was written through it */
-    }
-    return rc;
+    errno = file_replace(dir, name, slice_from_text(text), true);
+    return errno == 0 ? 0 : errmsg_set_errno(err, -1, "cannot write %.300s/%s", dir, name);
 }
 
 /* The id kept in data_dir. 0 with the id zero when there is none yet. */

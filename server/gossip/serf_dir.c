@@ -3,13 +3,13 @@
 #include "server/gossip/serf_dir.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "server/base/file.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
 
@@ -32,44 +32,27 @@ struct serf_dir {
     int failed_errno;
 };
 
-static void file_path(const struct serf_dir *dir, enum serf_file file, const char *suffix,
-                      char out[PATH_BYTES_MAX])
+static void file_path(const struct serf_dir *dir, enum serf_file file, char out[PATH_BYTES_MAX])
 {
-    (void)snprintf(out, PATH_BYTES_MAX, "%s/%s%s", dir->path, names[file], suffix);
+    (void)snprintf(out, PATH_BYTES_MAX, "%s/%s", dir->path, names[file]);
 }
 
 /* --- reading --- */
 
 /* Appends the file's content to `out`. Returns 0 or an errno value, which is EFBIG if the file is
  * larger than `bytes_max`. */
-static int file_read(const struct serf_dir *dir, enum serf_file file, size_t bytes_max,
+static int file_load(const struct serf_dir *dir, enum serf_file file, size_t bytes_max,
                      struct buffer *out)
 {
     char path[PATH_BYTES_MAX];
-    struct stat status;
 
-    file_path(dir, file, "", path);
-    const int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0) {
-        return errno;
-    }
-    int rc = fstat(fd, &status) == 0 ? 0 : errno;
-    if (rc == 0 && (status.st_size < 0 || (size_t)status.st_size > bytes_max)) {
-        rc = EFBIG;
-    }
-    for (size_t left = rc == 0 ? (size_t)status.st_size : 0; left > 0;) {
-        char *at = buffer_reserve(out, left);
-        const ssize_t count = out->failed ? -1 : read(fd, at, left);
+    file_path(dir, file, path);
+    const int error = file_read(path, bytes_max, out);
 
-        if (count <= 0) {
-            rc = out->failed ? ENOMEM : count < 0 ? errno : 0;
-            break;
-        }
-        out->size += (size_t)count;
-        left -= (size_t)count;
+    if (error == EFBIG) {
+        buffer_clear(out);
     }
-    (void)close(fd); /* A read-only descriptor has no data to lose. */
-    return rc;
+    return error;
 }
 
 /* Returns the address in a line "alive: NAME IP:PORT". It follows the last space, because the name
@@ -104,7 +87,7 @@ size_t serf_dir_read_members(const struct serf_dir *dir, bool after_leave, struc
     struct buffer text = {0};
     size_t count = 0;
 
-    (void)file_read(dir, SERF_FILE_MEMBERS, SERF_DIR_MEMBERS_BYTES_MAX, &text);
+    (void)file_load(dir, SERF_FILE_MEMBERS, SERF_DIR_MEMBERS_BYTES_MAX, &text);
     struct reader reader = reader_from(buffer_slice(&text));
     while (reader.at < reader.end) {
         const char *end = memchr(reader.at, '\n', (size_t)(reader.end - reader.at));
@@ -161,7 +144,7 @@ int serf_dir_read_keys(const struct serf_dir *dir, struct gossip_keyring *out, s
     char path[PATH_BYTES_MAX];
 
     *out = (struct gossip_keyring){0};
-    const int rc = file_read(dir, SERF_FILE_KEYS, SERF_DIR_KEYS_BYTES_MAX, &text);
+    const int rc = file_load(dir, SERF_FILE_KEYS, SERF_DIR_KEYS_BYTES_MAX, &text);
     const char *failure = rc == ENOENT ? NULL
                           : rc != 0    ? strerror(rc)
                                        : keys_parse(buffer_slice(&text), out);
@@ -169,59 +152,18 @@ int serf_dir_read_keys(const struct serf_dir *dir, struct gossip_keyring *out, s
     if (failure == NULL) {
         return 0;
     }
-    file_path(dir, SERF_FILE_KEYS, "", path);
+    file_path(dir, SERF_FILE_KEYS, path);
     return errmsg_set(err, -1, "cannot read the gossip keys in %s: %s", path, failure);
 }
 
 /* --- writing --- */
 
-static int file_write(const struct serf_dir *dir, enum serf_file file, struct slice content)
-{
-    char path[PATH_BYTES_MAX];
-    char temporary[PATH_BYTES_MAX];
-
-    file_path(dir, file, "", path);
-    file_path(dir, file, ".tmp", temporary);
-    const int fd = open(temporary, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
-    if (fd < 0) {
-        return errno;
-    }
-    int rc = 0;
-    for (size_t written = 0; rc == 0 && written < content.size;) {
-        const ssize_t count = write(fd, content.data + written, content.size - written);
-
-        if (count >= 0) {
-            written += (size_t)count;
-        } else if (errno != EINTR) {
-            rc = errno;
-        }
-    }
-    if (rc == 0 && fsync(fd) != 0) {
-        rc = errno;
-    }
-    if (close(fd) != 0 && rc == 0) {
-        rc = errno;
-    }
-    if (rc == 0 && rename(temporary, path) != 0) {
-        rc = errno;
-    }
-    if (rc != 0) {
-        (void)unlink(temporary); /* If this fails, the next write overwrites the file. */
-        return rc;
-    }
-    const int folder = open(dir->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    rc = folder < 0 || fsync(folder) != 0 ? errno : 0;
-    if (folder >= 0) {
-        (void)close(folder); /* A read-only descriptor has no data to lose. */
-    }
-    return rc;
-}
-
 static void dir_on_work(uv_work_t *work)
 {
     struct serf_dir *dir = work->data;
 
-    dir->failed_errno = file_write(dir, dir->file, buffer_slice(&dir->content));
+    dir->failed_errno =
+        file_replace(dir->path, names[dir->file], buffer_slice(&dir->content), true);
 }
 
 static void dir_destroy(struct serf_dir *dir)

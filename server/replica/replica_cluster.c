@@ -10,6 +10,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "server/base/file.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/replica/replica_internal.h"
@@ -54,20 +55,14 @@ static void cluster_write(const struct replica *replica, const char *id)
 {
     char path[CLUSTER_PATH_BYTES_MAX];
     char dir[CLUSTER_PATH_BYTES_MAX];
-    bool written;
-    int fd;
 
     if (replica->options.data_dir == NULL) {
         return;
     }
     cluster_path(replica, path);
     (void)snprintf(dir, sizeof(dir), "%s/raft", replica->options.data_dir);
-    fd = open(path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
-    written = fd >= 0 && write(fd, id, UUID_TEXT_BYTES) == UUID_TEXT_BYTES && fsync(fd) == 0;
-    if (fd >= 0 && close(fd) != 0) {
-        written = false;
-    }
-    if (!written || replica_sync_dir(dir) != 0) {
+    if ((errno = file_write_synced(path, slice_from(id, UUID_TEXT_BYTES))) != 0 ||
+        (errno = file_sync_directory(dir)) != 0) {
         /* It is in the state as well: the next start tries again. */
         log_write(LOG_WARN, REPLICA_LOG, "cannot write %s: %s", path, strerror(errno));
     }

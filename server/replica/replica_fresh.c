@@ -22,6 +22,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "server/base/file.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
@@ -42,29 +43,11 @@ static void fresh_path(const struct replica *replica, char *out)
     (void)snprintf(out, FRESH_PATH_BYTES_MAX, "%s/catching-up", replica->options.data_dir);
 }
 
-int replica_sync_dir(const char *dir)
-{
-    const int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    int rc;
-
-    if (fd < 0) {
-        return -1;
-    }
-    rc = fsync(fd);
-    (void)close(fd); /* Nothing was written through it. */
-    return rc;
-}
-
 static int fresh_write(const struct replica *replica, const char *path, struct errmsg *err)
 {
-    const int fd = open(path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
     char text[FRESH_FILE_BYTES_MAX];
     int size = snprintf(text, sizeof(text), "%s", fresh_text);
-    bool written;
 
-    if (fd < 0) {
-        return errmsg_set_errno(err, STORE_EIO, "cannot create %.300s", path);
-    }
     for (size_t i = 0; i < replica->fresh.chosen_count; i++) {
         size += snprintf(text + size, sizeof(text) - (size_t)size, "%016" PRIx64 "\n",
                          replica->fresh.chosen[i]);
@@ -73,8 +56,8 @@ static int fresh_write(const struct replica *replica, const char *path, struct e
         size += snprintf(text + size, sizeof(text) - (size_t)size, "%s", fresh_voted_text);
     }
     assert((size_t)size < sizeof(text));
-    written = write(fd, text, (size_t)size) == size && fsync(fd) == 0;
-    if (close(fd) != 0 || !written || replica_sync_dir(replica->options.data_dir) != 0) {
+    if ((errno = file_write_synced(path, slice_from(text, (size_t)size))) != 0 ||
+        (errno = file_sync_directory(replica->options.data_dir)) != 0) {
         return errmsg_set_errno(err, STORE_EIO, "cannot write %.300s", path);
     }
     return 0;
@@ -162,7 +145,7 @@ int replica_fresh_forget(const struct replica *replica, struct errmsg *err)
 
     fresh_path(replica, path);
     if ((unlink(path) != 0 && errno != ENOENT) ||
-        replica_sync_dir(replica->options.data_dir) != 0) {
+        (errno = file_sync_directory(replica->options.data_dir)) != 0) {
         return errmsg_set_errno(err, STORE_EIO, "cannot remove %.300s", path);
     }
     return 0;

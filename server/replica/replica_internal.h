@@ -841,8 +841,6 @@ bool replica_fresh_sends(const struct replica *replica, const struct raft_messag
 void replica_fresh_chose(struct replica *replica, raft_id id);
 /* The core has taken a message. */
 void replica_fresh_heard(struct replica *replica, const struct raft_message *message);
-/* Makes names in a folder durable; -1 with errno. */
-int replica_sync_dir(const char *dir);
 /* This server's votes count from now on. */
 void replica_fresh_end(struct replica *replica);
 /* Before replica_fresh_open, for a server whose log is not empty: an operator has decided that its

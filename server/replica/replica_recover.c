@@ -21,6 +21,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "server/base/file.h"
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
@@ -242,7 +243,8 @@ static int recover_sync_dir(const struct replica *replica)
     char path[RECOVER_PATH_BYTES_MAX];
 
     (void)snprintf(path, sizeof(path), "%s/raft", replica->options.data_dir);
-    return replica_sync_dir(path);
+    errno = file_sync_directory(path);
+    return errno == 0 ? 0 : -1;
 }
 
 int replica_recover_end(struct replica *replica, struct errmsg *err)

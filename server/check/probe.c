@@ -8,6 +8,7 @@
 #include "server/check/probe_request.h"
 #include "server/check/probe_stream.h"
 #include "server/check/probe_url.h"
+#include "server/net/address.h"
 #include "server/net/http_response.h"
 
 #define PROBE_MAGIC 0x50524F42u
@@ -277,7 +278,7 @@ static void probe_prepare_tcp(struct probe *probe, struct buffer *problem)
     struct slice host, port;
     const struct slice text = buffer_slice(&probe->current);
 
-    if (!probe_authority_split(text, &host, &port) || !probe_port_is_valid(port) ||
+    if (!address_split(text, &host, &port) || !probe_port_is_valid(port) ||
         !probe_set_target(probe, host.size > 0 ? host : SLICE_LITERAL("localhost"), port)) {
         buffer_append_text(problem, "dial tcp: address ");
         buffer_append_slice(problem, text);

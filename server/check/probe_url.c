@@ -4,6 +4,8 @@
 #include <stdint.h>
 #include <string.h>
 
+#include "server/net/address.h"
+
 bool probe_port_is_valid(struct slice port)
 {
     unsigned long value = 0;
@@ -18,32 +20,6 @@ bool probe_port_is_valid(struct slice port)
         value = value * 10 + (unsigned long)(port.data[i] - '0');
     }
     return value <= UINT16_MAX;
-}
-
-bool probe_authority_split(struct slice text, struct slice *host, struct slice *port)
-{
-    const char *const end = text.data + text.size;
-
-    *port = SLICE_EMPTY;
-    if (text.size > 0 && text.data[0] == '[') {
-        const char *close = memchr(text.data, ']', text.size);
-        if (close == NULL || (close + 1 < end && close[1] != ':')) {
-            return false;
-        }
-        *host = slice_from(text.data + 1, (size_t)(close - text.data - 1));
-        if (close + 1 < end) {
-            *port = slice_from(close + 2, (size_t)(end - close - 2));
-        }
-        return true;
-    }
-    const char *colon = text.size == 0 ? NULL : memchr(text.data, ':', text.size);
-    if (colon == NULL) {
-        *host = text;
-        return true;
-    }
-    *host = slice_from(text.data, (size_t)(colon - text.data));
-    *port = slice_from(colon + 1, (size_t)(end - colon - 1));
-    return memchr(port->data, ':', port->size) == NULL;
 }
 
 /* Control characters are part of no URL, and a line break would end the request's first line. */
@@ -120,7 +96,7 @@ bool probe_url_parse(struct slice text, struct probe_url *out, struct buffer *pr
     const char *fragment = left > 0 ? memchr(stop, '#', left) : NULL;
     out->path = slice_from(stop, (size_t)((fragment == NULL ? end : fragment) - stop));
     if (out->authority.size == 0 || memchr(at, ' ', out->authority.size) != NULL ||
-        !probe_authority_split(out->authority, &out->host, &out->port) || out->host.size == 0 ||
+        !address_split(out->authority, &out->host, &out->port) || out->host.size == 0 ||
         (out->port.size > 0 && !probe_port_is_valid(out->port))) {
         buffer_append_text(problem, "http: no usable host in request URL");
         return false;

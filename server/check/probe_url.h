@@ -48,9 +48,6 @@ bool probe_location_names_host(struct slice location);
  * stay for the server to resolve. What comes out may be no URL: parse it. */
 void probe_url_resolve(const struct probe_url *base, struct slice location, struct buffer *out);
 
-/* Splits "host:port" and "[host]:port" into slices of `text`; a missing port is empty. The port is
- * not looked into. False when the colons or brackets cannot be told apart. */
-bool probe_authority_split(struct slice text, struct slice *host, struct slice *port);
 bool probe_port_is_valid(struct slice port);
 
 #endif

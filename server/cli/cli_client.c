@@ -12,6 +12,7 @@
 #include "kv/util/slice.h"
 #include "server/base/json.h"
 #include "server/cli/cli_exchange.h"
+#include "server/net/address.h"
 
 const struct cli_option cli_client_options[] = {
     {"http-addr", CLI_TEXT, "address",
@@ -77,25 +78,21 @@ static int client_secure(const struct cli_call *call, bool secure, struct cli_pl
 static int client_split(const char *address, const char *default_port, struct cli_place *out,
                         struct errmsg *err)
 {
-    const char *colon = strrchr(address, ':');
-    size_t host_size;
+    struct slice host, port;
 
-    if (colon != NULL && strchr(colon, ']') != NULL) {
-        colon = NULL; /* "[::1]" has no port. */
+    if (!address_split(slice_from_text(address), &host, &port)) {
+        /* An IPv6 address without brackets ends with its port. The lookup rejects other texts. */
+        const char *colon = strrchr(address, ':');
+
+        host = slice_from(address, colon != NULL ? (size_t)(colon - address) : strlen(address));
+        port = colon != NULL ? slice_from_text(colon + 1) : SLICE_EMPTY;
     }
-    host_size = colon != NULL ? (size_t)(colon - address) : strlen(address);
-    if (address[0] == '[' && host_size > 1 && address[host_size - 1] == ']') {
-        address++;
-        host_size -= 2;
-    }
-    if (host_size >= sizeof(out->host)) {
+    /* Go treats ":8500" as localhost. */
+    if (!slice_copy_text(host.size > 0 ? host : SLICE_LITERAL("localhost"), out->host,
+                         sizeof(out->host))) {
         return errmsg_set(err, -1, "the address is too long: %.100s", address);
     }
-    memcpy(out->host, address, host_size);
-    if (host_size == 0) {
-        (void)strcpy(out->host, "localhost"); /* Go treats ":8500" as localhost. */
-    }
-    (void)snprintf(out->port, sizeof(out->port), "%s", colon != NULL ? colon + 1 : default_port);
+    (void)snprintf(out->port, sizeof(out->port), "%s", port.size > 0 ? port.data : default_port);
     return 0;
 }
 

@@ -10,6 +10,7 @@
 #include "server/base/monitor.h"
 #include "server/base/usage.h"
 #include "server/daemon/daemon_internal.h"
+#include "server/net/address.h"
 
 enum { STATSD_PORT = 8125, STATSD_PACKET_BYTES = 1400 };
 
@@ -139,7 +140,7 @@ static void statsd_send(struct daemon *daemon, const char *address, const char *
     batch->resolve.data = batch;
     daemon->statsd_batches++;
     metrics_put_statsd(daemon->metrics, tags, &batch->lines);
-    if (link_split_address(address, STATSD_PORT, name, sizeof(name), &port)) {
+    if (address_parse(address, STATSD_PORT, name, sizeof(name), &port)) {
         (void)snprintf(service, sizeof(service), "%u", port);
         rc = uv_getaddrinfo(daemon->loop, &batch->resolve, statsd_on_resolved, name, service,
                             &hints);

@@ -10,6 +10,7 @@
 
 #include "server/base/log.h"
 #include "server/base/random.h"
+#include "server/net/address.h"
 #include "server/net/link.h"
 #include "server/net/stream.h"
 
@@ -474,8 +475,8 @@ static void join_start(struct pool *pool, const char *address, const struct join
     char port_text[8];
     uint16_t port;
 
-    if (join == NULL || !link_split_address(address, gossip_self(pool->gossip)->address.port, host,
-                                            sizeof(host), &port)) {
+    if (join == NULL || !address_parse(address, gossip_self(pool->gossip)->address.port, host,
+                                       sizeof(host), &port)) {
         free(join);
         if (how->done != NULL) {
             how->done(how->context, "bad address");

@@ -7,6 +7,7 @@
 
 #include "kv/store.h"
 #include "raft/crc32c.h"
+#include "server/net/address.h"
 #include "server/net/hello.h"
 #include "server/net/port.h"
 #include "server/net/stream.h"
@@ -606,45 +607,6 @@ static void link_try(struct link *link)
     link->handles_open++;
 }
 
-/* "host", "host:port", "[v6]:port", or a bare IPv6 address. */
-bool link_split_address(const char *text, uint16_t default_port, char *host, size_t host_bytes,
-                        uint16_t *port)
-{
-    const char *colon = strrchr(text, ':');
-    size_t size = strlen(text);
-    unsigned long number = default_port;
-
-    if (text[0] == '[') {
-        const char *bracket = strchr(text, ']');
-
-        if (bracket == NULL || (bracket[1] != 0 && bracket[1] != ':')) {
-            return false;
-        }
-        colon = bracket[1] == ':' ? bracket + 1 : NULL;
-        text++;
-        size = (size_t)(bracket - text);
-    } else if (colon != NULL && strchr(text, ':') != colon) {
-        colon = NULL; /* several: a bare IPv6 address */
-    } else if (colon != NULL) {
-        size = (size_t)(colon - text);
-    }
-    if (colon != NULL) {
-        char *end;
-
-        number = strtoul(colon + 1, &end, 10);
-        if (end == colon + 1 || *end != 0 || number == 0 || number > 65535) {
-            return false;
-        }
-    }
-    if (size == 0 || size >= host_bytes) {
-        return false;
-    }
-    memcpy(host, text, size);
-    host[size] = 0;
-    *port = (uint16_t)number;
-    return true;
-}
-
 int link_dial(uv_loop_t *loop, const char *address, uint16_t default_port,
               const struct link_identity *self, const struct link_handlers *handlers,
               struct link **out, struct errmsg *err)
@@ -654,8 +616,8 @@ int link_dial(uv_loop_t *loop, const char *address, uint16_t default_port,
     if (link == NULL) {
         return errmsg_set(err, STORE_ENOMEM, "out of memory");
     }
-    if (!link_split_address(address, default_port, link->host_name, sizeof(link->host_name),
-                            &link->port)) {
+    if (!address_parse(address, default_port, link->host_name, sizeof(link->host_name),
+                       &link->port)) {
         link_free(link);
         return errmsg_set(err, STORE_EIO, "invalid address '%s': expected host or host:port",
                           address);

@@ -97,9 +97,6 @@ void link_reject(struct link *link, const char *reason);
  * hello again, and ends if the other side is of another cluster. */
 void link_identity_changed(struct link *link);
 
-/* Takes "host", "host:port" or "[v6]:port" apart. False if it is none. */
-bool link_split_address(const char *text, uint16_t default_port, char *host, size_t host_bytes,
-                        uint16_t *port);
 /* Writes "ip:port", or "[ip]:port" for IPv6: what link_dial takes. */
 void link_endpoint(char *out, size_t out_bytes, const char *ip, uint16_t port);
 

@@ -1,0 +1,60 @@
+/* Splits addresses into host and port. */
+
+#include "server/net/address.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+bool address_split(struct slice text, struct slice *host, struct slice *port)
+{
+    const char *const end = text.data + text.size;
+
+    *port = SLICE_EMPTY;
+    if (text.size > 0 && text.data[0] == '[') {
+        const char *close = memchr(text.data, ']', text.size);
+        if (close == NULL || (close + 1 < end && close[1] != ':')) {
+            return false;
+        }
+        *host = slice_from(text.data + 1, (size_t)(close - text.data - 1));
+        if (close + 1 < end) {
+            *port = slice_from(close + 2, (size_t)(end - close - 2));
+        }
+        return true;
+    }
+    const char *colon = text.size == 0 ? NULL : memchr(text.data, ':', text.size);
+    if (colon == NULL) {
+        *host = text;
+        return true;
+    }
+    *host = slice_from(text.data, (size_t)(colon - text.data));
+    *port = slice_from(colon + 1, (size_t)(end - colon - 1));
+    return memchr(port->data, ':', port->size) == NULL;
+}
+
+bool address_parse(const char *text, uint16_t default_port, char *host, size_t host_bytes,
+                   uint16_t *port)
+{
+    const struct slice whole = slice_from_text(text);
+    const bool bare_ipv6 = text[0] != '[' && strchr(text, ':') != strrchr(text, ':');
+    struct slice name = whole;
+    struct slice digits = SLICE_EMPTY;
+    unsigned long number = default_port;
+
+    if (whole.size == 0 ||
+        (!bare_ipv6 && (!address_split(whole, &name, &digits) || text[whole.size - 1] == ':'))) {
+        return false;
+    }
+    if (digits.size > 0) {
+        char *end;
+
+        number = strtoul(digits.data, &end, 10);
+        if (*end != '\0' || number == 0 || number > UINT16_MAX) {
+            return false;
+        }
+    }
+    if (name.size == 0 || !slice_copy_text(name, host, host_bytes)) {
+        return false;
+    }
+    *port = (uint16_t)number;
+    return true;
+}

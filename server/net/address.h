@@ -1,0 +1,24 @@
+#ifndef SERVER_NET_ADDRESS_H
+#define SERVER_NET_ADDRESS_H
+
+/* Parsing of "host:port" addresses. An IPv6 address is written in brackets (RFC 3986,
+ * section 3.2.2). These functions do not resolve or validate the host. */
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "kv/util/slice.h"
+
+/* Splits `text` into a host without brackets and a port. Both point into `text`, and either may be
+ * empty. Returns false if a bracket is misplaced or if an IPv6 address has no brackets. */
+bool address_split(struct slice text, struct slice *host, struct slice *port);
+
+/* Parses an address from the configuration into a NUL-terminated host and a port number. An address
+ * without a port gets `default_port`, and such an IPv6 address needs no brackets. Returns false if
+ * the address is malformed, if the host is empty or does not fit in `host_bytes`, or if the port is
+ * not between 1 and 65535. */
+bool address_parse(const char *text, uint16_t default_port, char *host, size_t host_bytes,
+                   uint16_t *port);
+
+#endif

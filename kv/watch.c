@@ -4,6 +4,8 @@
 #include <stdint.h>
 #include <stdlib.h>
 
+#include "kv/util/hash.h"
+
 /* The wait table for blocking queries.
  *
  * A slot holds all waiters for one key, or one key prefix, of a topic. A slot stays in the hash
@@ -96,15 +98,7 @@ static void watch_list_remove(struct watch_list *list, struct watch *watch)
  * client cannot choose keys that all fall into one bucket. */
 static uint64_t watch_hash_begin(const struct watch_table *table)
 {
-    return UINT64_C(0xcbf29ce484222325) ^ (uint64_t)(uintptr_t)table;
-}
-
-static uint64_t watch_hash_bytes(uint64_t hash, const char *bytes, size_t size)
-{
-    for (size_t i = 0; i < size; i++) {
-        hash = (hash ^ (uint8_t)bytes[i]) * UINT64_C(0x100000001b3);
-    }
-    return hash;
+    return HASH_INITIAL ^ (uint64_t)(uintptr_t)table;
 }
 
 static uint64_t watch_hash_end(uint64_t hash, enum store_topic topic, bool prefix)
@@ -305,7 +299,7 @@ static int watch_add(struct watch_table *table, struct watch *watch, enum store_
 
     assert(watch->slot == NULL);
     assert(topic < STORE_TOPIC_COUNT);
-    hash = watch_hash_end(watch_hash_bytes(hash, key.data, key.size), topic, prefix);
+    hash = watch_hash_end(hash_bytes(hash, key.data, key.size), topic, prefix);
     struct watch_slot *slot = *watch_slot_find(table, hash, topic, prefix, key);
     if (slot == NULL) {
         slot = watch_slot_new(table, hash, topic, prefix, key);
@@ -380,7 +374,7 @@ static void watch_table_wake_key(struct watch_table *table, enum store_topic top
      * next. */
     while (i < lengths->count && lengths->items[i].size <= key.size) {
         const size_t size = lengths->items[i].size;
-        hash = watch_hash_bytes(hash, key.data + hashed, size - hashed);
+        hash = hash_bytes(hash, key.data + hashed, size - hashed);
         hashed = size;
         watch_table_wake_slot(table, hash, topic, true, slice_from(key.data, size));
         /* Waking the last slot of a length removes that length from the array. In that case index i
@@ -389,7 +383,7 @@ static void watch_table_wake_key(struct watch_table *table, enum store_topic top
             i++;
         }
     }
-    hash = watch_hash_bytes(hash, key.data + hashed, key.size - hashed);
+    hash = hash_bytes(hash, key.data + hashed, key.size - hashed);
     watch_table_wake_slot(table, hash, topic, false, key);
 }
 

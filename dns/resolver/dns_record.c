@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "dns/resolver/dns_resolver.h"
+#include "kv/util/hash.h"
 
 enum { ARENA_ALIGN = 16 };
 
@@ -20,24 +21,22 @@ void *dns_arena_take(struct dns_resolver *r, size_t size)
     return place;
 }
 
-static uint32_t hash_bytes(const uint8_t *bytes, size_t size, uint64_t hash)
+static uint32_t hash_folded(const uint8_t *bytes, size_t size, uint64_t hash)
 {
-    for (size_t i = 0; i < size; i++) { /* FNV-1a: short keys, nothing stored, nothing sent */
-        hash = (hash ^ bytes[i]) * 0x100000001b3u;
-    }
+    hash = hash_bytes(hash, bytes, size);
     hash ^= hash >> 32;
     return (uint32_t)(hash * 0x9e3779b1u);
 }
 
 uint32_t dns_hash(const void *bytes, size_t size)
 {
-    return hash_bytes(bytes, size, 0xcbf29ce484222325u);
+    return hash_folded(bytes, size, HASH_INITIAL);
 }
 
 struct dns_name *dns_name_make(struct dns_resolver *r, const uint8_t *labels, size_t size,
                                struct dns_name *parent)
 {
-    const uint32_t hash = hash_bytes(labels, size, (uint64_t)(uintptr_t)parent);
+    const uint32_t hash = hash_folded(labels, size, (uint64_t)(uintptr_t)parent);
     size_t index = hash & (DNS_NAME_SLOTS - 1);
 
     if (size + dns_name_size(parent) > DNS_NAME_BYTES_MAX) {
@@ -143,7 +142,7 @@ struct dns_name *dns_name_from_ip(struct dns_resolver *r, const struct dns_ip *i
 
 bool dns_seen_first(struct dns_resolver *r, const void *key, size_t size)
 {
-    const uint32_t hash = hash_bytes(key, size, 0xcbf29ce484222325u);
+    const uint32_t hash = hash_folded(key, size, HASH_INITIAL);
     size_t index = hash & (DNS_NAME_SLOTS - 1);
 
     for (size_t i = 0; i < DNS_NAME_SLOTS; i++) {

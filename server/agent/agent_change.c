@@ -3,6 +3,7 @@
 
 #include <assert.h>
 
+#include "kv/util/hash.h"
 #include "server/agent/agent_internal.h"
 #include "server/base/log.h"
 #include "server/config/config.h"
@@ -23,13 +24,7 @@ void agent_service_set_record(struct agent *agent, struct agent_service *service
 
 uint64_t agent_service_hash(const struct agent_service *service)
 {
-    uint64_t hash = 14695981039346656037ULL; /* FNV-1a */
-
-    for (size_t i = 0; i < service->encoded.size; i++) {
-        hash ^= (unsigned char)service->encoded.data[i];
-        hash *= 1099511628211ULL;
-    }
-    return hash;
+    return hash_bytes(HASH_INITIAL, service->encoded.data, service->encoded.size);
 }
 
 void agent_check_record(const struct agent *agent, const struct agent_check *check,

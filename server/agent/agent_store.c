@@ -12,6 +12,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "kv/util/hash.h"
 #include "server/agent/agent.h"
 #include "server/base/file.h"
 #include "server/base/json.h"
@@ -49,23 +50,10 @@ struct agent_store {
     void *context;
 };
 
-/* FNV-1a, 64 bits, for file names. The id stands in the file: names only have to differ. */
-static uint64_t agent_store_hash(struct slice id, uint64_t basis)
-{
-    uint64_t hash = basis;
-
-    for (size_t i = 0; i < id.size; i++) {
-        hash ^= (unsigned char)id.data[i];
-        hash *= 1099511628211ULL;
-    }
-    return hash;
-}
-
 static void agent_store_name(struct slice id, char out[AGENT_STORE_NAME_BYTES])
 {
     (void)snprintf(out, AGENT_STORE_NAME_BYTES, "%016" PRIx64 "%016" PRIx64,
-                   agent_store_hash(id, 14695981039346656037ULL),
-                   agent_store_hash(id, 0x9E3779B97F4A7C15ULL));
+                   hash_slice(HASH_INITIAL, id), hash_slice(0x9E3779B97F4A7C15ULL, id));
 }
 
 static bool agent_store_path(const struct agent_store *store, enum agent_store_folder folder,

@@ -12,6 +12,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "kv/util/hash.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
 
@@ -251,11 +252,8 @@ static void log_emit(const struct log_event *event)
  * this time. */
 static unsigned log_count(const struct log_event *event)
 {
-    uint64_t hash = 0xcbf29ce484222325ULL; /* FNV-1a */
+    const uint64_t hash = hash_slice(HASH_INITIAL, slice_from_text(event->text));
 
-    for (const char *c = event->text; *c != '\0'; c++) {
-        hash = (hash ^ (unsigned char)*c) * 0x100000001b3ULL;
-    }
     struct log_repeat *repeat = &sinks.repeats[(hash >> 32) % LOG_REPEAT_SLOTS];
 
     if (repeat->hash != hash || (uint64_t)(event->when.tv_sec - repeat->since_s) >= LOG_REPEAT_S) {

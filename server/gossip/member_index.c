@@ -7,6 +7,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/hash.h"
+
 enum { BUCKETS_MIN = 16 };
 
 /* --- hash tables --- */
@@ -18,11 +20,8 @@ static uint64_t key_hash(const struct member *member, enum member_index_key key)
         [MEMBER_INDEX_ID] = slice_from((const char *)member->id.bytes, UUID_BYTES),
         [MEMBER_INDEX_ADDRESS] = slice_from_text(member->address),
     };
-    uint64_t hash = 0xcbf29ce484222325U; /* FNV-1a */
+    const uint64_t hash = hash_slice(HASH_INITIAL, bytes[key]);
 
-    for (size_t i = 0; i < bytes[key].size; i++) {
-        hash = (hash ^ (uint8_t)bytes[key].data[i]) * 0x100000001b3U;
-    }
     return key == MEMBER_INDEX_ADDRESS ? hash ^ member->serf_port : hash;
 }
 

@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "kv/util/hash.h"
 #include "kv/watch.h"
 #include "server/base/duration.h"
 #include "server/http/http_internal.h"
@@ -613,13 +614,8 @@ void http_read_cache_header(struct http_request *request)
 {
     const struct slice filter = http_param_value(request, "filter");
     struct http_server *http = request->conn->http;
-    uint64_t hash = 0xcbf29ce484222325ULL; /* FNV-1a */
+    const uint64_t hash = hash_slice(hash_slice(HASH_INITIAL, request->path), filter);
 
-    for (size_t i = 0; i < request->path.size + filter.size; i++) {
-        const char c =
-            i < request->path.size ? request->path.data[i] : filter.data[i - request->path.size];
-        hash = (hash ^ (unsigned char)c) * 0x100000001b3ULL;
-    }
     uint64_t *slot = &http->cached[hash % HTTP_CACHED_MAX];
     http_add_header(request, "X-Cache", *slot == hash ? "HIT" : "MISS");
     if (*slot == hash) {

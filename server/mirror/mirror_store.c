@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/hash.h"
 #include "server/mirror/mirror_internal.h"
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
@@ -489,14 +490,14 @@ static int hash_compare(const void *left, const void *right)
 static bool answer_knows(struct answer *answer, const char *record, const char *end)
 {
     const size_t count = answer->known.size / sizeof(uint64_t);
-    uint64_t hash = 0xcbf29ce484222325; /* FNV-1a, by words */
+    uint64_t hash = HASH_INITIAL; /* FNV-1a, by words */
 
     for (; record < end; record += sizeof(uint64_t)) {
         const size_t left = (size_t)(end - record);
         uint64_t word = left;
 
         memcpy(&word, record, left < sizeof(word) ? left : sizeof(word));
-        hash = (hash ^ word) * 0x100000001b3;
+        hash = hash_step(hash, word);
         hash ^= hash >> 29;
     }
     buffer_append(&answer->told, &hash, sizeof(hash));

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/hash.h"
 #include "server/base/version.h"
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
@@ -54,11 +55,8 @@ struct reconcile_index {
 
 static uint64_t reconcile_hash(struct slice text)
 {
-    uint64_t hash = 0xcbf29ce484222325; /* FNV-1a */
+    const uint64_t hash = hash_slice_nocase(HASH_INITIAL, text);
 
-    for (size_t i = 0; i < text.size; i++) {
-        hash = (hash ^ (uint8_t)slice_lower(text.data[i])) * 0x100000001b3;
-    }
     return hash ^ hash >> 32;
 }
 

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "kv/store.h"
+#include "kv/util/hash.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/net/port.h"
@@ -39,11 +40,8 @@ struct peers {
 
 raft_id peers_id(const struct uuid *node_id)
 {
-    uint64_t hash = 0xcbf29ce484222325ULL;
+    uint64_t hash = hash_bytes(HASH_INITIAL, node_id->bytes, UUID_BYTES);
 
-    for (size_t i = 0; i < UUID_BYTES; i++) {
-        hash = (hash ^ node_id->bytes[i]) * 0x100000001b3ULL;
-    }
     hash ^= hash >> 32; /* FNV's low bits mix poorly upwards. */
     return hash == 0 ? 1 : hash;
 }

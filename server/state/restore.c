@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "kv/kv.h"
+#include "kv/util/hash.h"
 #include "server/state/acl.h"
 #include "server/state/catalog_internal.h"
 #include "server/state/coordinate.h"
@@ -190,24 +191,16 @@ bool restore_records_valid(struct slice records)
     return true;
 }
 
-static uint64_t hash_bytes(uint64_t hash, struct slice bytes)
-{
-    for (size_t i = 0; i < bytes.size; i++) {
-        hash = (hash ^ (unsigned char)bytes.data[i]) * 0x100000001b3ULL; /* FNV-1a */
-    }
-    return hash;
-}
-
 void restore_sum_add(struct restore_sum *sum, enum store_table table, struct slice key,
                      struct slice value)
 {
     const char head[1] = {(char)table};
-    uint64_t hash = 0xcbf29ce484222325ULL;
+    uint64_t hash = HASH_INITIAL;
 
-    hash = hash_bytes(hash, slice_from(head, 1));
-    hash = hash_bytes(hash, key);
-    hash = (hash ^ key.size) * 0x100000001b3ULL; /* Include the boundary between key and value. */
-    hash = hash_bytes(hash, value);
+    hash = hash_slice(hash, slice_from(head, 1));
+    hash = hash_slice(hash, key);
+    hash = hash_step(hash, key.size); /* Include the boundary between key and value. */
+    hash = hash_slice(hash, value);
     sum->records++;
     sum->hash += hash; /* Addition makes the result independent of the order. */
 }

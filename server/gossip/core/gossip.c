@@ -5,6 +5,7 @@
 #include <assert.h>
 #include <stdlib.h>
 
+#include "kv/util/hash.h"
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
@@ -31,11 +32,8 @@ uint64_t gossip_random(struct gossip *gossip, uint64_t below)
 
 uint64_t gossip_hash(struct slice text)
 {
-    uint64_t hash = 0xcbf29ce484222325U; /* FNV-1a */
+    const uint64_t hash = hash_slice(HASH_INITIAL, text);
 
-    for (size_t i = 0; i < text.size; i++) {
-        hash = (hash ^ (uint8_t)text.data[i]) * 0x100000001b3U;
-    }
     return hash ^ hash >> 32;
 }
 

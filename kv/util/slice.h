@@ -116,4 +116,20 @@ static inline bool slice_equal_nocase(struct slice a, struct slice b)
     return true;
 }
 
+/* Parses a boolean as Go's strconv.ParseBool does. Returns false, and leaves `*value` unchanged, if
+ * the text is not one of the spellings that Go accepts. */
+static inline bool slice_parse_bool(struct slice text, bool *value)
+{
+    static const char *const words[] = {"1",    "0",     "t",    "f",     "T",    "F",
+                                        "true", "false", "TRUE", "FALSE", "True", "False"};
+
+    for (size_t i = 0; i < sizeof(words) / sizeof(words[0]); i++) {
+        if (slice_equal(text, slice_from_text(words[i]))) {
+            *value = i % 2 == 0;
+            return true;
+        }
+    }
+    return false;
+}
+
 #endif

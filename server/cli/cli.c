@@ -91,15 +91,9 @@ static const struct cli_option *option_find(const struct cli_command *command, c
 
 bool cli_is_bool(const char *text)
 {
-    static const char *const words[] = {"1", "t", "T",     "TRUE",  "true",  "True", "0",
-                                        "f", "F", "FALSE", "false", "False", NULL};
+    bool value;
 
-    for (size_t i = 0; words[i] != NULL; i++) {
-        if (strcmp(text, words[i]) == 0) {
-            return true;
-        }
-    }
-    return false;
+    return slice_parse_bool(slice_from_text(text), &value);
 }
 
 /* Parses an integer like Go's flag package, including forms such as 0x10. If `negative` is true, a

@@ -105,27 +105,12 @@ static const struct config_flag *config_flag_find(struct slice name)
     return NULL;
 }
 
-/* Parses a boolean like Go's strconv.ParseBool. */
-static bool config_flag_bool(const char *text, bool *value)
-{
-    static const char *const yes[] = {"1", "t", "T", "TRUE", "true", "True"};
-    static const char *const no[] = {"0", "f", "F", "FALSE", "false", "False"};
-
-    for (size_t i = 0; i < sizeof(yes) / sizeof(yes[0]); i++) {
-        if (strcmp(text, yes[i]) == 0 || strcmp(text, no[i]) == 0) {
-            *value = strcmp(text, yes[i]) == 0;
-            return true;
-        }
-    }
-    return false;
-}
-
 static int config_flag_set_bool(struct config_flags *flags, const struct config_flag *flag,
                                 const char *text, struct errmsg *err)
 {
     bool value;
 
-    if (!config_flag_bool(text, &value)) {
+    if (!slice_parse_bool(slice_from_text(text), &value)) {
         return errmsg_set(err, -1,
                           "invalid boolean value \"%.100s\" for -%s: strconv.ParseBool: parsing "
                           "\"%.100s\": invalid syntax",

@@ -151,20 +151,6 @@ static bool coerce_int(struct slice text, int64_t *number, const char **fault)
     return fits;
 }
 
-static bool coerce_bool(struct slice text, bool *flag)
-{
-    static const char *const words[] = {"1", "t", "T", "true",  "TRUE",  "True",
-                                        "0", "f", "F", "false", "FALSE", "False"};
-
-    for (size_t i = 0; i < sizeof(words) / sizeof(words[0]); i++) {
-        if (slice_equal(text, slice_from_text(words[i]))) {
-            *flag = i < 6;
-            return true;
-        }
-    }
-    return false;
-}
-
 /* What all of them cost for each byte is bounded, not only what each does. */
 static void match_compile(struct parser *parser, struct filter_match *match)
 {
@@ -196,7 +182,7 @@ static void match_coerce(struct parser *parser, struct filter_match *match)
     }
     if (match->type == TYPE_INT && !coerce_int(match->value, &match->number, &fault)) {
         call = "ParseInt";
-    } else if (match->type == TYPE_BOOL && !coerce_bool(match->value, &match->flag)) {
+    } else if (match->type == TYPE_BOOL && !slice_parse_bool(match->value, &match->flag)) {
         call = "ParseBool";
     }
     if (call != NULL) {

@@ -305,19 +305,15 @@ static bool keyring_read_relay(struct http_request *request, uint32_t *out)
 /* Validates ?local-only. On failure, sends an error response and returns false. */
 static bool keyring_check_local(struct http_request *request)
 {
-    static const char *const words[] = {"1", "t", "T", "TRUE",  "true",  "True",
-                                        "0", "f", "F", "FALSE", "false", "False"};
     const struct slice text = http_param_value(request, "local-only");
+    bool local_only;
     struct buffer quoted = {0};
 
     if (text.size == 0) {
         return true;
     }
-    for (size_t i = 0; i < sizeof(words) / sizeof(words[0]); i++) {
-        if (!slice_equal(text, slice_from_text(words[i]))) {
-            continue;
-        }
-        if (strchr("1tT", text.data[0]) != NULL && request->method != HTTP_METHOD_GET) {
+    if (slice_parse_bool(text, &local_only)) {
+        if (local_only && request->method != HTTP_METHOD_GET) {
             http_reply_error(request, 400,
                              "Bad request: Invalid use of local-only: local-only can only be set "
                              "for list requests");

@@ -88,4 +88,15 @@ static inline size_t rune_encode(uint32_t rune, char out[4])
     return 4;
 }
 
+/* Returns the number of code points in UTF-8 text. Stray continuation bytes are not counted. */
+static inline size_t rune_count(struct slice text)
+{
+    size_t count = 0;
+
+    for (size_t i = 0; i < text.size; i++) {
+        count += ((unsigned char)text.data[i] & 0xc0) != 0x80 ? 1 : 0;
+    }
+    return count;
+}
+
 #endif

@@ -5,12 +5,22 @@
 #include <stdio.h>
 #include <time.h>
 
-uint64_t wall_now_ms(void)
+static uint64_t clock_now_ms(clockid_t clock)
 {
     struct timespec now = {0};
 
-    (void)clock_gettime(CLOCK_REALTIME, &now); /* This cannot fail for this clock. */
+    (void)clock_gettime(clock, &now); /* This fails only for an unknown clock. */
     return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
+}
+
+uint64_t wall_now_ms(void)
+{
+    return clock_now_ms(CLOCK_REALTIME);
+}
+
+uint64_t monotonic_now_ms(void)
+{
+    return clock_now_ms(CLOCK_MONOTONIC);
 }
 
 const char *wall_format(uint64_t ms, char out[WALL_TEXT_BYTES])

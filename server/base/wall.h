@@ -1,7 +1,8 @@
 #ifndef SERVER_BASE_WALL_H
 #define SERVER_BASE_WALL_H
 
-/* Wall-clock time in milliseconds since the Unix epoch, and its RFC 3339 text form. */
+/* Wall-clock time in milliseconds since the Unix epoch, and its RFC 3339 text form. The monotonic
+ * clock is here as well. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -12,6 +13,9 @@ enum { WALL_TEXT_BYTES = 40 };
 
 /* Returns the current wall-clock time, which can jump. It cannot fail. */
 uint64_t wall_now_ms(void);
+/* Returns CLOCK_MONOTONIC in milliseconds, for code that runs outside the event loop. It cannot
+ * fail. */
+uint64_t monotonic_now_ms(void);
 /* Formats `ms` in UTC, as in "2026-01-31T12:00:00.123Z". Returns `out`. */
 const char *wall_format(uint64_t ms, char out[WALL_TEXT_BYTES]);
 /* Parses an RFC 3339 timestamp with any UTC offset and an optional fraction. Go's zero time gives

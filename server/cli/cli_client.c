@@ -11,6 +11,7 @@
 
 #include "kv/util/slice.h"
 #include "server/base/json.h"
+#include "server/base/rune.h"
 #include "server/cli/cli_exchange.h"
 #include "server/net/address.h"
 
@@ -370,17 +371,6 @@ void cli_put_cell(struct buffer *table, const char *text)
     buffer_append(table, text, strlen(text) + 1);
 }
 
-/* Returns the length of UTF-8 text in characters. */
-static int cell_width(const char *text)
-{
-    int width = 0;
-
-    for (; *text != 0; text++) {
-        width += ((unsigned char)*text & 0xc0) != 0x80 ? 1 : 0;
-    }
-    return width;
-}
-
 static void table_print_json(const struct buffer *table, size_t columns)
 {
     const char *heads[CLI_COLUMNS_MAX] = {0};
@@ -419,7 +409,7 @@ void cli_print_table(const struct cli_call *call, const struct buffer *table, si
         return;
     }
     for (const char *cell = table->data; cell < end; cell += strlen(cell) + 1) {
-        const int width = cell_width(cell);
+        const int width = (int)rune_count(slice_from_text(cell));
 
         widths[column] = width > widths[column] ? width : widths[column];
         column = (column + 1) % columns;
@@ -429,7 +419,8 @@ void cli_print_table(const struct cli_call *call, const struct buffer *table, si
         if (column == 0) {
             (void)printf("%s\n", cell);
         } else {
-            (void)printf("%s%*s", cell, widths[column - 1] - cell_width(cell) + 2, "");
+            (void)printf("%s%*s", cell,
+                         widths[column - 1] - (int)rune_count(slice_from_text(cell)) + 2, "");
         }
     }
 }

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "server/base/json.h"
+#include "server/base/rune.h"
 #include "server/cli/cli_inspect.h"
 #include "server/snapshot/archive.h"
 
@@ -183,17 +184,6 @@ static void put_name(struct buffer *out, struct slice name)
     }
 }
 
-/* Returns the length of UTF-8 text in characters. */
-static size_t cell_width(struct slice cell)
-{
-    size_t width = 0;
-
-    for (size_t i = 0; i < cell.size; i++) {
-        width += ((unsigned char)cell.data[i] & 0xc0) != 0x80 ? 1 : 0;
-    }
-    return width;
-}
-
 /* Prints NUL-terminated cells as rows of INSPECT_COLUMNS aligned columns. The first pass measures
  * the columns, and the second prints them. */
 static void print_table(struct slice cells)
@@ -205,11 +195,11 @@ static void print_table(struct slice cells)
 
         for (size_t column = 0; at < cells.data + cells.size; column = (column + 1) % 3) {
             const struct slice cell = slice_from_text(at);
-            const size_t width = cell_width(cell) + INSPECT_GAP_BYTES;
+            const size_t width = rune_count(cell) + INSPECT_GAP_BYTES;
 
             if (print == 1) {
                 (void)printf("%s%.*s%*s%s", column == 0 ? " " : "", (int)cell.size, cell.data,
-                             (int)(widths[column] - cell_width(cell)), "",
+                             (int)(widths[column] - rune_count(cell)), "",
                              column == INSPECT_COLUMNS - 1 ? "\n" : "");
             } else if (width > widths[column]) {
                 widths[column] = width;

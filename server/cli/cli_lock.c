@@ -16,6 +16,7 @@
 
 #include "kv/util/uuid.h"
 #include "server/base/json.h"
+#include "server/base/wall.h"
 #include "server/cli/cli.h"
 #include "server/cli/cli_child.h"
 #include "server/cli/cli_client.h"
@@ -59,14 +60,6 @@ static void lock_on_signal(int number)
     }
 }
 
-static uint64_t lock_now_ms(void)
-{
-    struct timespec now;
-
-    (void)clock_gettime(CLOCK_MONOTONIC, &now); /* cannot fail */
-    return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
-}
-
 static void lock_say(const struct lock *lock, const char *text)
 {
     if (lock->verbose) {
@@ -102,7 +95,7 @@ static int lock_put(const struct lock *lock, const struct buffer *path, const ch
 /* Returns the wait time for the next blocking query. */
 static uint64_t lock_wait_ms(const struct lock *lock)
 {
-    const uint64_t now_ms = lock_now_ms();
+    const uint64_t now_ms = monotonic_now_ms();
 
     if (lock->child != 0) {
         return LOCK_WAIT_MS;
@@ -459,7 +452,7 @@ static int lock_acquire(const struct lock *lock)
     int rc = lock->places > 1 ? semaphore_enter(lock, &err) : 0;
 
     while (rc == 0) {
-        if (lock_signalled != 0 || lock_now_ms() >= lock->deadline_ms) {
+        if (lock_signalled != 0 || monotonic_now_ms() >= lock->deadline_ms) {
             return cli_fail("Shutdown triggered or timeout during lock acquisition");
         }
         rc = lock->places > 1 ? semaphore_try(lock, &index, &err) : lock_try(lock, &index, &err);
@@ -588,7 +581,7 @@ int cli_lock(const struct cli_call *call)
     json_decref(self);
     lock.prefix = call->argv[0] + (call->argv[0][0] == '/' ? 1 : 0);
     if (wait_ns > 0) {
-        lock.deadline_ms = lock_now_ms() + (uint64_t)wait_ns / 1000000;
+        lock.deadline_ms = monotonic_now_ms() + (uint64_t)wait_ns / 1000000;
     }
     cli_put_key(&lock.path, lock.prefix);
     buffer_append_text(&lock.path, "/.lock");

@@ -19,6 +19,7 @@
 #include <sys/mman.h>
 
 #include "server/base/json.h"
+#include "server/base/wall.h"
 #include "server/snapshot/sha256.h"
 #include "server/snapshot/snapshot_internal.h"
 
@@ -317,19 +318,11 @@ static int sum_meta(const struct buffer *meta, char sum[SHA256_TEXT_BYTES + 1], 
                : errmsg_set(err, SNAPSHOT_ENOMEM, "cannot compute SHA-256");
 }
 
-static int64_t archive_now_ms(void)
-{
-    struct timespec now = {0};
-
-    (void)clock_gettime(CLOCK_REALTIME, &now); /* This fails only for an unknown clock. */
-    return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
-}
-
 static int writer_content(struct archive_writer *writer, const struct snapshot_meta *meta,
                           struct slice servers)
 {
     static const uint8_t end[2 * TAR_BLOCK_BYTES];
-    const int64_t now_ms = archive_now_ms();
+    const int64_t now_ms = (int64_t)wall_now_ms();
     char sum[SHA256_TEXT_BYTES + 1];
     struct buffer text = {0};
     struct buffer sums = {0};

@@ -7,6 +7,7 @@
 #include <time.h>
 
 #include "server/base/log.h"
+#include "server/base/wall.h"
 #include "server/snapshot/snapshot_internal.h"
 
 enum {
@@ -33,14 +34,6 @@ struct snapshot_writer {
     struct buffer block;
     uint32_t block_records;
 };
-
-static uint64_t snapshot_now_ms(void)
-{
-    struct timespec now;
-
-    (void)clock_gettime(CLOCK_MONOTONIC, &now); /* This cannot fail for this clock. */
-    return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
-}
 
 int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
                           const struct raft_configuration *configuration,
@@ -110,7 +103,7 @@ static int snapshot_writer_throttle(struct snapshot_writer *writer)
         const uint64_t due_ms =
             writer->start_ms + writer->offset / task->bytes_per_s_max * 1000 +
             writer->offset % task->bytes_per_s_max * 1000 / task->bytes_per_s_max;
-        const uint64_t now_ms = snapshot_now_ms();
+        const uint64_t now_ms = monotonic_now_ms();
         if (now_ms >= due_ms) {
             return SNAPSHOT_OK;
         }
@@ -238,7 +231,7 @@ int snapshot_writer_run(struct snapshot_writer *writer, struct snapshot_task *ta
     dir = writer->dir;
     writer->task = task;
     writer->err = err;
-    writer->start_ms = snapshot_now_ms();
+    writer->start_ms = monotonic_now_ms();
     snapshot_name(&writer->meta, SNAPSHOT_NAME_NEW, writer->name);
     snapshot_name(&writer->meta, SNAPSHOT_NAME_WHOLE, final_name);
     writer->fd = dir->ops->open(dir->ops->context, dir->fd, writer->name, SNAPSHOT_OPEN_NEW);

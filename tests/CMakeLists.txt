@@ -31,7 +31,7 @@ foreach(path IN LISTS UNIT_TESTS)
     target_compile_definitions(${name} PRIVATE GOSSIP_VECTORS="${CMAKE_CURRENT_SOURCE_DIR}/gossip/vectors")
   endif()
   if(name MATCHES "^test_server_mux$")
-    target_compile_definitions(${name} PRIVATE NET_VECTORS="${CMAKE_CURRENT_SOURCE_DIR}/net")
+    target_compile_definitions(${name} PRIVATE NET_VECTORS="${CMAKE_CURRENT_SOURCE_DIR}/wire/rpc-vectors")
   endif()
   add_test(NAME ${name} COMMAND ${name})
   # A busy machine can fail what waits for sockets: tests/tally.py runs those once more. Other tests have no such excuse.

@@ -114,7 +114,7 @@ static void daemon_on_back(void *context)
 {
     struct daemon *daemon = context;
 
-    log_write(LOG_INFO, "agent", "the others are heard again, comparing all with the catalog");
+    log_write(LOG_INFO, "agent", "gossip connectivity restored, resyncing with the catalog");
     if (daemon->role->on_back != NULL) {
         daemon->role->on_back(daemon->context);
     }
@@ -234,12 +234,14 @@ int daemon_reload(struct daemon *daemon, struct errmsg *err)
 
     log_write(LOG_INFO, "agent", "Reloading configuration...");
     if (config_reload(daemon->config, &config, err) != 0) {
-        log_write(LOG_ERROR, "agent", "Reload failed, all stays as it was: %s", err->text);
+        log_write(LOG_ERROR, "agent", "Reload failed, keeping the previous configuration: %s",
+                  err->text);
         return -1;
     }
     if (daemon_certificates_read(config, &certificates, &cause) != 0) {
         (void)errmsg_set(err, -1, "Failed reloading tls configuration: %.400s", cause.text);
-        log_write(LOG_ERROR, "agent", "Reload failed, all stays as it was: %s", err->text);
+        log_write(LOG_ERROR, "agent", "Reload failed, keeping the previous configuration: %s",
+                  err->text);
         config_free(config);
         return -1;
     }
@@ -296,10 +298,11 @@ static void daemon_stop_signalled(void *context)
         /* The first from outside, the service manager's as a rule: `consul leave`, and once that
          * has its answer SIGTERM. */
         life->leave_requested = false;
-        log_write(LOG_INFO, "agent", "leaving already; another signal ends the process at once");
+        log_write(LOG_INFO, "agent",
+                  "already leaving the cluster; send another signal to exit immediately");
         return;
     }
-    log_write(LOG_WARN, "agent", "second signal, exiting at once");
+    log_write(LOG_WARN, "agent", "caught a second signal, exiting immediately");
     _exit(1); /* What was acknowledged is on disk already. */
 }
 
@@ -350,7 +353,7 @@ static void daemon_on_watchdog(uv_timer_t *handle)
         life->stall_ms_max = late_ms;
     }
     if (late_ms > DAEMON_STALL_MS_WARN) {
-        log_write(LOG_WARN, "agent", "the loop stalled: duration=%llums longest=%llums",
+        log_write(LOG_WARN, "agent", "the event loop stalled: duration=%llums longest=%llums",
                   (unsigned long long)late_ms, (unsigned long long)life->stall_ms_max);
     }
     metrics_time_ns(daemon->metrics, METRIC_LOOP_STALL, late_ms * 1000000);

@@ -157,7 +157,7 @@ static int dns_open_handles(struct daemon_dns *dns, struct errmsg *err)
     uv_loop_t *loop = dns->daemon->loop;
 
     if (uv_async_init(loop, &dns->async, dns_on_async) != 0) {
-        return errmsg_set(err, -1, "cannot start DNS: no event handle");
+        return errmsg_set(err, -1, "cannot start DNS: failed to create an event loop handle");
     }
     (void)uv_timer_init(loop, &dns->timer); /* cannot fail */
     dns->async.data = dns;
@@ -265,7 +265,8 @@ void daemon_dns_reload(struct daemon_dns *dns, const struct config *config)
     to.datacenter = old->datacenter;
     daemon_recursors_take(dns->recursors, &to);
     if (dns_server_reload(dns->server, &to) != 0) {
-        log_write(LOG_ERROR, "agent", "Reload of DNS failed, it goes on as before");
+        log_write(LOG_ERROR, "agent",
+                  "Reload of DNS failed, keeping the previous DNS configuration");
     }
 }
 

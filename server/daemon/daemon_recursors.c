@@ -112,9 +112,9 @@ static void recursor_on_lookup(uv_getaddrinfo_t *lookup, int status, struct addr
     if (recursors->void_lookup) {
         recursors->void_lookup = false;
     } else if (status < 0 || !recursor_set_address(recursor, found)) {
-        log_write(LOG_WARN, "dns", "recursor %s has no address, it is looked up again in %d s: %s",
+        log_write(LOG_WARN, "dns", "failed to resolve recursor %s, will retry in %d s: %s",
                   recursor->host, RECURSOR_RETRY_MS / 1000,
-                  status < 0 ? uv_strerror(status) : "none of IPv4 or IPv6");
+                  status < 0 ? uv_strerror(status) : "no IPv4 or IPv6 address");
         recursor->due_ms = uv_now(recursors->loop) + RECURSOR_RETRY_MS;
     } else if (strcmp(before, recursor->address) != 0 &&
                dns_server_set_recursor(recursors->dns, recursors->index, recursor->address) != 0) {

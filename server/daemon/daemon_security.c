@@ -102,7 +102,7 @@ static unsigned certificates_judge(const struct tls_context *context, const char
         if (left_s < CERTIFICATE_WARN_DAYS * DAY_S && logs) {
             log_write(left_s < 0 ? LOG_ERROR : LOG_WARN, TLS_LOG,
                       "the %s %s; replace it and reload: port=%s days_left=%lld",
-                      authority ? "authority" : "certificate",
+                      authority ? "CA certificate" : "certificate",
                       left_s < 0 ? "has expired" : "expires soon", port,
                       (long long)(left_s / DAY_S));
         }
@@ -127,8 +127,8 @@ void daemon_certificates_watch(struct daemon *daemon)
         faults++;
         if (logs) {
             log_write(LOG_ERROR, TLS_LOG,
-                      "the certificate is not for %s, so others will refuse this server; make one "
-                      "with `tls cert create -server`",
+                      "the certificate is not valid for %s, so other agents will refuse this "
+                      "server; create one with `proconsul tls cert create -server`",
                       trust->server_name);
         }
     }
@@ -197,7 +197,8 @@ static void tokens_load(struct daemon *daemon)
     (void)snprintf(path, sizeof(path), "%s/" TOKENS_FILE, daemon->config->data_dir);
     daemon->tokens = json_load_file(path, 0, NULL);
     if (!json_is_object(daemon->tokens) && access(path, F_OK) == 0) {
-        log_write(LOG_ERROR, "agent", "cannot read the kept tokens; set them again: file=%s", path);
+        log_write(LOG_ERROR, "agent",
+                  "cannot read the persisted ACL tokens; set them again: file=%s", path);
     }
     tokens_apply_kept(daemon);
 }
@@ -310,7 +311,7 @@ void daemon_security_report(const struct daemon *daemon)
 
     report_port(
         &open, "HTTP", config->http_address != NULL ? config->http_address : config->client_addr,
-        config->http_port, judged ? "by token, not encrypted" : "anybody may read and write");
+        config->http_port, judged ? "token required, not encrypted" : "anybody may read and write");
     if (!judged && !daemon->https.verify_incoming) {
         report_port(&open, "HTTPS", daemon->https.addresses, daemon->https.port,
                     "anybody may read and write");

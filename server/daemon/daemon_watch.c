@@ -48,7 +48,7 @@ static void watch_on_exit(uv_process_t *process, int64_t status, int signal_numb
 
     if (!watch->dismissed) {
         log_write(LOG_ERROR, WATCH_LOG,
-                  "a watch has ended, and is started again: watch=%zu status=%lld signal=%d",
+                  "a watch process exited and will be restarted: watch=%zu status=%lld signal=%d",
                   watch->number, (long long)status, signal_number);
     }
     uv_close((uv_handle_t *)process, watch_on_closed);
@@ -170,7 +170,10 @@ void daemon_watches_set(struct daemon *daemon, const struct config *config)
         struct daemon_watch *watch = calloc(1, sizeof(*watch));
 
         if (watch == NULL || (watch->input = json_dumps(input, 0)) == NULL) {
-            log_write(LOG_ERROR, WATCH_LOG, "no memory for a watch; reload: watch=%zu", i);
+            log_write(LOG_ERROR, WATCH_LOG,
+                      "failed to start a watch: out of memory; reload the configuration to retry: "
+                      "watch=%zu",
+                      i);
             free(watch);
         } else {
             watch->number = i;

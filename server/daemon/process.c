@@ -136,7 +136,7 @@ int process_make_folder(const char *path, struct errmsg *err)
     for (char *slash = strchr(part + 1, '/'); slash != NULL; slash = strchr(slash + 1, '/')) {
         *slash = '\0';
         if (mkdir(part, 0755) != 0 && errno != EEXIST) {
-            return errmsg_set_errno(err, -1, "cannot create folder %.300s", part);
+            return errmsg_set_errno(err, -1, "cannot create directory %.300s", part);
         }
         *slash = '/';
     }
@@ -145,7 +145,7 @@ int process_make_folder(const char *path, struct errmsg *err)
     }
     struct stat status;
     if (stat(path, &status) != 0 || !S_ISDIR(status.st_mode)) {
-        return errmsg_set(err, -1, "data_dir %.300s is not a folder", path);
+        return errmsg_set(err, -1, "data_dir %.300s is not a directory", path);
     }
     return 0;
 }
@@ -192,7 +192,7 @@ static int process_read_node_id(const char *dir, struct uuid *id, struct errmsg 
         size--; /* Consul's file, or one edited by hand, may end so. */
     }
     if (!uuid_parse(slice_from(text, size), id)) {
-        return errmsg_set(err, -1, "%.300s does not hold a node id; restore or remove the file",
+        return errmsg_set(err, -1, "%.300s does not contain a node ID; restore or remove the file",
                           file);
     }
     return 0;
@@ -202,8 +202,7 @@ static int process_read_node_id(const char *dir, struct uuid *id, struct errmsg 
 static bool process_goes_on(bool must_keep, const struct errmsg *err)
 {
     if (!must_keep) {
-        log_write(LOG_WARN, "agent", "the node's id may be another one after a restart: %s",
-                  err->text);
+        log_write(LOG_WARN, "agent", "the node ID may change after a restart: %s", err->text);
     }
     return !must_keep;
 }
@@ -314,9 +313,10 @@ static void *process_guard_run(void *context)
         const uint64_t now_ms = uv_hrtime() / 1000000;
 
         if (now_ms >= end_ms) {
-            log_write(LOG_ERROR, "agent",
-                      "the server did not stop in %d ms, exiting at once: does a disk hang?",
-                      PROCESS_STOP_MS_MAX);
+            log_write(
+                LOG_ERROR, "agent",
+                "shutdown did not finish in %d ms, exiting immediately; check for a hung disk",
+                PROCESS_STOP_MS_MAX);
             _exit(1); /* As after a second signal. */
         }
         if (poll(&told, 1, (int)(end_ms - now_ms)) == 1 && read(told.fd, &what, 1) == 1 &&
@@ -333,7 +333,7 @@ bool process_guard_start(void (*on_signal)(void *context), void *context)
     int fds[2];
 
     if (pipe2(fds, O_CLOEXEC) != 0) {
-        log_write(LOG_WARN, "agent", "stopping without a limit: cannot make a pipe: %s",
+        log_write(LOG_WARN, "agent", "shutting down without a timeout: cannot create a pipe: %s",
                   strerror(errno));
         return false;
     }
@@ -342,7 +342,7 @@ bool process_guard_start(void (*on_signal)(void *context), void *context)
     process_guard.on_signal = on_signal;
     process_guard.context = context;
     if (pthread_create(&process_guard.thread, NULL, process_guard_run, NULL) != 0) {
-        log_write(LOG_WARN, "agent", "stopping without a limit: cannot start a thread");
+        log_write(LOG_WARN, "agent", "shutting down without a timeout: cannot start a thread");
         return false;
     }
     (void)sigaction(SIGTERM, &action, NULL); /* Cannot fail for these two. */
@@ -385,9 +385,9 @@ int process_mark_folder(const char *dir, struct errmsg *err)
         if (access(path, F_OK) == 0) {
             return errmsg_set(
                 err, -1,
-                "%.200s is the data_dir of a Consul server. Name an empty one, and "
-                "take the data over with `proconsul migrate`, or `consul snapshot "
-                "save` and `proconsul snapshot restore`; see docs/how-to/migration.md",
+                "%.200s is the data_dir of a Consul server. Use an empty directory, and import the "
+                "data with `proconsul migrate`, or with `consul snapshot save` and `proconsul "
+                "snapshot restore`; see docs/how-to/migration.md",
                 dir);
         }
     }
@@ -404,15 +404,16 @@ int process_mark_folder(const char *dir, struct errmsg *err)
         return found == PROCONSUL_FORMAT
                    ? 0
                    : errmsg_set(err, -1,
-                                "%.300s was written by a later version (format %ld, ours is %d): "
-                                "start that one; see docs/reference/changes.md",
+                                "%.300s was written by a later version (format %ld, this version "
+                                "uses %d): run the later version; see docs/reference/changes.md",
                                 dir, found, PROCONSUL_FORMAT);
     }
     (void)snprintf(path, sizeof(path), "%s/raft", dir);
     if (access(path, F_OK) == 0) {
         log_write(LOG_WARN, "agent",
-                  "data_dir is of an earlier version. Once all servers run this one, the only "
-                  "way back is a snapshot from before: version=%s see=docs/reference/changes.md",
+                  "data_dir was written by an earlier version. Once all servers run this version, "
+                  "you can downgrade only by restoring a snapshot from before the upgrade: "
+                  "version=%s see=docs/reference/changes.md",
                   PROCONSUL_VERSION);
     }
     (void)snprintf(text, sizeof(text), "%d\n", PROCONSUL_FORMAT);

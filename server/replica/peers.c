@@ -75,11 +75,11 @@ static void peers_on_up(void *context, struct link *link, const struct link_iden
     if (peers_id(&identity->id) != peer->id) {
         if (!peer->mistaken) {
             log_write(LOG_WARN, LOG_MODULE,
-                      "another server answers at a peer's address: address=%s answered=%s",
+                      "a different server responded at a peer's address: address=%s answered=%s",
                       peer->address, identity->name);
         }
         peer->mistaken = true;
-        link_reject(link, "another server answers there");
+        link_reject(link, "a different server responded at this address");
         return;
     }
     peer->mistaken = false;
@@ -129,7 +129,8 @@ static void peers_on_frame(void *context, struct link *link, uint8_t type, struc
         if (type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS) {
             return; /* A newcomer's first word: membership will tell of it in a moment. */
         }
-        peers_on_refused(peers, link, "it is no server of this cluster, and no member");
+        peers_on_refused(peers, link,
+                         "the peer is neither a server of this cluster nor a gossip member");
         return;
     }
     peers->handlers.on_frame(peers->handlers.context, peers_id(&link_peer(link)->id), type,
@@ -160,7 +161,7 @@ static void peers_on_incoming_up(void *context, struct link *link,
 
     if (peers_is_impostor(peers, identity)) {
         link_set_context(link, peers);
-        link_reject(link, "its node id is another server's");
+        link_reject(link, "its node ID belongs to another server");
     }
 }
 
@@ -265,7 +266,9 @@ void peers_forget(struct peers *peers, raft_id id)
     if (peer == NULL) {
         return;
     }
-    log_write(LOG_INFO, LOG_MODULE, "forgetting a server that is gone: address=%s", peer->address);
+    log_write(LOG_INFO, LOG_MODULE,
+              "closing the connection to a server that left or was removed: address=%s",
+              peer->address);
     link_free(peer->link);
     *peer = peers->peers[--peers->count];
     memset(&peers->peers[peers->count], 0, sizeof(peers->peers[peers->count]));

@@ -23,7 +23,8 @@ void replica_fatal(const char *format, ...)
     va_start(args, format);
     (void)vsnprintf(text, sizeof(text), format, args);
     va_end(args);
-    log_write(LOG_ERROR, REPLICA_LOG, "%s; stopping, the other servers carry on", text);
+    log_write(LOG_ERROR, REPLICA_LOG, "%s; this server is exiting, the other servers keep running",
+              text);
     _exit(1);
 }
 
@@ -149,7 +150,7 @@ void replica_on_log_full(void *context, bool full)
     atomic_store(&replica->log.full, full);
     log_write(full ? LOG_ERROR : LOG_INFO, REPLICA_LOG,
               full ? "the disk of the Raft log is full, or this process has too many open files: "
-                     "writes are refused until that is over"
+                     "writes are refused until you free disk space or raise the open file limit"
                    : "the Raft log can be written again");
 }
 
@@ -308,7 +309,7 @@ void replica_take(struct replica *replica, const struct raft_update *update)
         const int rc = wal_write(replica->wal, &write);
 
         if (rc != WAL_OK) {
-            replica_fatal("the Raft log takes no more: %s", wal_strerror(rc));
+            replica_fatal("failed to append to the Raft log: %s", wal_strerror(rc));
         }
     }
     for (size_t i = 0; i < update->message_count; i++) {
@@ -471,7 +472,7 @@ static void replica_on_raft(struct replica *replica, raft_id from, struct slice 
     replica_step(replica, &event, &rc);
     replica_metrics_message(replica, &message, start_ns);
     if (rc == RAFT_EINVAL) {
-        log_write(LOG_WARN, REPLICA_LOG, "refused an impossible Raft message: type=%d term=%llu",
+        log_write(LOG_WARN, REPLICA_LOG, "rejected an invalid Raft message: type=%d term=%llu",
                   (int)message.type, (unsigned long long)message.term);
     } else if (rc == RAFT_OK) {
         replica_fresh_heard(replica, &message);
@@ -617,7 +618,7 @@ static int replica_open_handles(struct replica *replica, struct errmsg *err)
         free(replica->loop.idle);
         free(replica->loop.timer);
         replica->log.durable_async = NULL;
-        return errmsg_set(err, STORE_ENOMEM, "cannot set up the loop");
+        return errmsg_set(err, STORE_ENOMEM, "cannot set up the event loop");
     }
     (void)uv_check_init(loop, replica->loop.check);
     (void)uv_idle_init(loop, replica->loop.idle);

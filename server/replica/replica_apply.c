@@ -30,9 +30,10 @@ bool replica_apply_pending(const struct replica *replica)
 
 void replica_apply_unknown(raft_index index, const struct command_result *result)
 {
-    replica_fatal("entry %llu of the Raft log is a write that this version, %s, does not know: %s. "
-                  "A newer version took it. Nothing is lost, and nothing of it was applied here: "
-                  "upgrade this server to the version of the others and start it again",
+    replica_fatal("entry %llu of the Raft log is a write that this version, %s, does not support: "
+                  "%s. A server with a newer version wrote the entry. No data is lost, and this "
+                  "server has not applied any part of the entry: upgrade this server to the "
+                  "version of the others and restart it",
                   (unsigned long long)index, PROCONSUL_VERSION, result->error.text);
 }
 
@@ -119,7 +120,7 @@ void replica_apply_replace_failed(struct replica *replica, int rc, uint64_t star
 void replica_apply_succeeded(struct replica *replica)
 {
     if (replica->apply.failed) {
-        log_write(LOG_INFO, REPLICA_LOG, "there is space again, the state is written");
+        log_write(LOG_INFO, REPLICA_LOG, "space is available again, resumed writing the state");
         replica->apply.failed = false;
     }
 }

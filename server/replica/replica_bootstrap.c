@@ -128,8 +128,8 @@ static bool bootstrap_candidates(struct replica *replica, uint32_t expect,
         if (member->bootstrap_expect != expect) {
             if (!replica->expect_logged) {
                 log_write(LOG_ERROR, "agent.server",
-                          "member expects another number of servers, no cluster is formed: "
-                          "name=%s expects=%u here=%u",
+                          "not bootstrapping: a member has a different bootstrap_expect; set the "
+                          "same value on all servers: name=%s expects=%u here=%u",
                           member->name, member->bootstrap_expect, expect);
             }
             replica->expect_logged = true;

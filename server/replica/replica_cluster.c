@@ -46,7 +46,8 @@ static int cluster_read(const struct replica *replica, struct uuid *out, struct 
     }
     if (!uuid_parse(slice_from(text, (size_t)size), out)) {
         memset(out, 0, sizeof(*out));
-        log_write(LOG_WARN, REPLICA_LOG, "%s holds no id, it is written anew", path);
+        log_write(LOG_WARN, REPLICA_LOG,
+                  "%s does not contain a valid cluster ID and will be rewritten", path);
     }
     return 0;
 }

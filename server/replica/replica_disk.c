@@ -38,8 +38,8 @@ void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size
         slow->logged = !slow->logged;
         log_write(slow->logged ? LOG_WARN : LOG_INFO, REPLICA_LOG,
                   slow->logged
-                      ? "the disk of the Raft log is slow, and so is every write: mean of the last "
-                        "%u syncs=%" PRIu64 "ms. Give data_dir a faster disk, or one of its own"
+                      ? "the disk of the Raft log is slow, which delays every write: mean of the "
+                        "last %u syncs=%" PRIu64 "ms. Move data_dir to a faster or dedicated disk"
                       : "the disk of the Raft log is fast enough again: mean of the last %u "
                         "syncs=%" PRIu64 "ms",
                   (unsigned)REPLICA_SLOW_SYNCS, mean_ms);
@@ -57,10 +57,11 @@ static void disk_hand_over(struct replica *replica, uint64_t now_ms)
         return;
     }
     disk->retry_ms = now_ms + REPLICA_ELECTION_MS * replica->options.raft_multiplier;
-    log_write(LOG_WARN, REPLICA_LOG,
-              replica_transfer(replica, true) == RAFT_OK
-                  ? "handing leadership over, because of the disk"
-                  : "no other server can take over now, writes wait for the disk");
+    log_write(
+        LOG_WARN, REPLICA_LOG,
+        replica_transfer(replica, true) == RAFT_OK
+            ? "transferring leadership because the disk of the Raft log is not responding"
+            : "no other server can take over leadership now; writes are waiting for the disk");
 }
 
 /* After a pause of the whole process each write in the queue looks old. So a stall counts only once
@@ -73,7 +74,7 @@ void replica_disk_turn(struct replica *replica, uint64_t now_ms)
 
     if (limit_ms == 0 || age_ms < limit_ms || atomic_load(&replica->log.full)) {
         if (disk->stalled) {
-            log_write(LOG_INFO, REPLICA_LOG, "the disk of the Raft log answers again");
+            log_write(LOG_INFO, REPLICA_LOG, "the disk of the Raft log is responding again");
         }
         memset(disk, 0, sizeof(*disk));
         return;
@@ -86,7 +87,7 @@ void replica_disk_turn(struct replica *replica, uint64_t now_ms)
     if (!disk->stalled) {
         disk->stalled = true;
         log_write(LOG_ERROR, REPLICA_LOG,
-                  "the disk of the Raft log has not answered for %" PRIu64 "ms", age_ms);
+                  "the disk of the Raft log has not responded for %" PRIu64 "ms", age_ms);
     }
     if (replica->role == RAFT_LEADER) {
         disk_hand_over(replica, now_ms);

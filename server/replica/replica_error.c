@@ -14,7 +14,7 @@ static const struct {
     {REPLICA_EBUSY, "too many writes are waiting, try again"},
     {REPLICA_EUNANSWERED, "timed out waiting for the leader; the outcome is unknown"},
     {REPLICA_EUNCOMMITTED, "timed out waiting for the commit; the outcome is unknown"},
-    {REPLICA_EMALFORMED, "the write is malformed, or beyond a bound"},
+    {REPLICA_EMALFORMED, "the write is malformed or exceeds a limit"},
     {REPLICA_EUNKNOWN, "the leader does not know this kind of write"},
     {REPLICA_ETOOLARGE, "the write is too large"},
     {REPLICA_ELOGFULL, "no space left on the Raft log's disk, or too many open files: writes are "
@@ -25,8 +25,8 @@ static const struct {
     {REPLICA_EFULLHERE, "no space left for the state of this server: free disk space or raise "
                         "limits.state_max_size"},
     {REPLICA_ESTOPPED, "the server is shutting down"},
-    {REPLICA_EREFUSED, "the leader refused the write, for a reason that this version does not "
-                       "know"},
+    {REPLICA_EREFUSED,
+     "the leader refused the write with an error that this version does not recognize"},
 };
 
 enum { REPLICA_ERROR_COUNT = sizeof(replica_errors) / sizeof(replica_errors[0]) };

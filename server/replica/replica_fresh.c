@@ -122,7 +122,7 @@ int replica_fresh_open(struct replica *replica, const struct raft_state *state, 
         return fresh_write(replica, path, err);
     }
     if (errno != ENOENT) {
-        return errmsg_set_errno(err, STORE_EIO, "cannot look for %.300s", path);
+        return errmsg_set_errno(err, STORE_EIO, "cannot access %.300s", path);
     }
     if (state->last_index > 0) {
         return 0;

@@ -75,11 +75,11 @@ static void long_failed(struct replica *replica, const struct replica_long_work 
 
     replica_apply_replace_failed(replica, work->rc, work->start_ms);
     if (work->replaces && !logged) {
-        log_write(
-            LOG_ERROR, RESTORE_LOG,
-            "a restored state has no room beside the present one: this server goes on showing "
-            "the old state until there is, and follows the others then: index=%llu",
-            (unsigned long long)work->index);
+        log_write(LOG_ERROR, RESTORE_LOG,
+                  "not enough space to load the restored state beside the current one: this server "
+                  "serves the old state until you free disk space or raise limits.state_max_size, "
+                  "and then catches up: index=%llu",
+                  (unsigned long long)work->index);
     }
 }
 
@@ -89,10 +89,10 @@ static void long_replaced(struct replica *replica, const struct replica_long_wor
     if (work->result.status == COMMAND_DONE) {
         metrics_time_ns(replica->options.metrics, METRIC_RAFT_FSM_RESTORE,
                         uv_hrtime() - work->start_ns);
-        log_write(LOG_INFO, RESTORE_LOG, "the state was replaced by a restored one: index=%llu",
+        log_write(LOG_INFO, RESTORE_LOG, "restored the state from a snapshot: index=%llu",
                   (unsigned long long)work->index);
     } else {
-        log_write(LOG_WARN, RESTORE_LOG, "a restore was refused, nothing has changed: %s",
+        log_write(LOG_WARN, RESTORE_LOG, "refused a snapshot restore, the state is unchanged: %s",
                   work->result.error.text);
     }
     if (replica->role == RAFT_LEADER && replica->sessions.timers_term == replica->term) {
@@ -189,6 +189,6 @@ void replica_long_start(struct replica *replica)
     replica_apply_hold(replica, true);
     if (work->command.failed ||
         uv_queue_work(replica->options.loop, &work->request, long_on_work, long_on_worked) != 0) {
-        replica_fatal("cannot start a worker");
+        replica_fatal("cannot start a worker thread");
     }
 }

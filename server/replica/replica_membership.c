@@ -191,7 +191,7 @@ static bool membership_update(struct replica *replica, const struct member *memb
         return false;
     }
     if (membership_propose(replica, &next, &index) == RAFT_OK) {
-        membership_log(server, "a server has moved");
+        membership_log(server, "updating the name or address of a server");
     }
     return true;
 }
@@ -246,9 +246,9 @@ static bool membership_is_foreign(struct replica *replica, const struct member *
     if (now_ms == replica->admission.foreign_logged_ms ||
         duration_since_ms(replica->admission.foreign_logged_ms, now_ms) >= MEMBERSHIP_REPEAT_MS) {
         log_write(LOG_ERROR, MEMBERSHIP_LOG,
-                  "a server has a leader of its own, not adding: it belongs to another cluster; to "
-                  "have it here, stop it, empty its data_dir and start it without bootstrap mode: "
-                  "name=%s address=%s",
+                  "refusing to add a server that has a leader of its own: it belongs to another "
+                  "cluster; to move it to this cluster, stop it, empty its data_dir and restart it "
+                  "without bootstrap mode: name=%s address=%s",
                   member->name, member->address);
         /* Log each such server of this turn, not only the first. */
         replica->admission.foreign_logged_ms = now_ms;
@@ -274,7 +274,7 @@ static bool membership_add(struct replica *replica, const struct member *member,
     server = replica_configuration_add(&next, &member->id, member->name, endpoint);
     server->voter = false;
     if (membership_propose(replica, &next, &index) == RAFT_OK) {
-        membership_log(server, "adding a server without a vote");
+        membership_log(server, "adding a server as a non-voter");
         replica->admission.too_many_logged = false;
     }
     return true;
@@ -351,7 +351,8 @@ static bool membership_prune(struct replica *replica, uint64_t now_ms)
         (void)membership_force_leave(replica->membership, slice_from_text(member->name), false);
         return true;
     }
-    return membership_take_out(replica, server, "removing a server that is gone");
+    return membership_take_out(replica, server,
+                               "removing a server that is dead or has lost its Raft log");
 }
 
 /* --- the turn --- */

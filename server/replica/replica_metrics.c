@@ -135,12 +135,14 @@ static struct replica_follower *follower_of(struct replica *replica, raft_id id)
             replica_server_info(&configuration->servers[i], &info)) {
             *slot = (struct replica_follower){
                 .id = id,
-                .answers = follower_metric(metrics, METRIC_SAMPLE, "appendEntries.rpc",
-                                           &info.node_id, "Milliseconds until it has entries"),
-                .heartbeats = follower_metric(metrics, METRIC_SAMPLE, "heartbeat", &info.node_id,
-                                              "Milliseconds until it answers a heartbeat"),
+                .answers =
+                    follower_metric(metrics, METRIC_SAMPLE, "appendEntries.rpc", &info.node_id,
+                                    "Milliseconds until this follower acknowledges log entries"),
+                .heartbeats =
+                    follower_metric(metrics, METRIC_SAMPLE, "heartbeat", &info.node_id,
+                                    "Milliseconds until this follower responds to a heartbeat"),
                 .logged = follower_metric(metrics, METRIC_COUNTER, "appendEntries.logs",
-                                          &info.node_id, "Log entries sent to it"),
+                                          &info.node_id, "Log entries sent to this follower"),
             };
             return slot;
         }

@@ -63,7 +63,7 @@ static int open_log(struct replica *replica, struct raft_state *state, struct er
     }
     if (wal_cut_bytes(replica->wal) > 0) {
         log_write(LOG_INFO, REPLICA_LOG,
-                  "cut off what was being written when this server stopped: bytes=%llu",
+                  "discarded an incomplete write at the end of the Raft log: bytes=%llu",
                   (unsigned long long)wal_cut_bytes(replica->wal));
     }
     return 0;
@@ -78,7 +78,8 @@ static int open_reset_log(struct replica *replica, struct raft_state *state, str
     char message[WAL_ERROR_BYTES_MAX];
     const struct wal_options options = open_log_options(replica, path);
 
-    log_write(LOG_INFO, REPLICA_LOG, "the log begins anew behind the snapshot: index=%llu",
+    log_write(LOG_INFO, REPLICA_LOG,
+              "resetting the Raft log to start after the snapshot: index=%llu",
               (unsigned long long)newest->index);
     wal_close(replica->wal);
     replica->wal = NULL;
@@ -103,11 +104,11 @@ static int open_fit_log(struct replica *replica, struct raft_state *state, struc
         rc = open_reset_log(replica, state, err);
         break;
     case WAL_FIT_NO_SNAPSHOT:
-        return errmsg_set(err, STORE_ECORRUPT,
-                          "the Raft log begins at index %llu, but the newest snapshot in "
-                          "%s/snapshots is of index %llu: a newer one is missing. Restore it",
-                          (unsigned long long)state->first_index, dir,
-                          (unsigned long long)newest->index);
+        return errmsg_set(
+            err, STORE_ECORRUPT,
+            "the Raft log begins at index %llu, but the newest snapshot in %s/snapshots ends at "
+            "index %llu: a newer snapshot is missing. Restore the missing snapshot file",
+            (unsigned long long)state->first_index, dir, (unsigned long long)newest->index);
     case WAL_FIT_NO_LOG:
         return errmsg_set(
             err, STORE_ECORRUPT,
@@ -172,7 +173,7 @@ static int open_load_snapshot(struct replica *replica, const struct raft_state *
     }
     rc = snapshot_list(replica->snapshots.dir, list, SNAPSHOT_LIST_MAX, &count, err);
     for (size_t i = 0; i < count && list[i].index + 1 >= state->first_index; i++) {
-        log_write(LOG_INFO, REPLICA_LOG, "the state is loaded from a snapshot: index=%llu",
+        log_write(LOG_INFO, REPLICA_LOG, "loading the state from a snapshot: index=%llu",
                   (unsigned long long)list[i].index);
         rc = snapshot_load(replica->snapshots.dir, &list[i], replica->store, NULL, err);
         if (rc == SNAPSHOT_OK) {
@@ -313,7 +314,7 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
         return rc;
     }
     if (wiped && state.last_index > 0) {
-        log_write(LOG_INFO, REPLICA_LOG, "the state is rebuilt: applied_index=%llu last_index=%llu",
+        log_write(LOG_INFO, REPLICA_LOG, "rebuilding the state: applied_index=%llu last_index=%llu",
                   (unsigned long long)replica->apply.index, (unsigned long long)state.last_index);
     }
     log_write(LOG_INFO, REPLICA_LOG,

@@ -204,7 +204,7 @@ void replica_on_operate(struct replica *replica, raft_id from, struct slice payl
     if (!message_get_operate(payload, &number, &operation, &argument) ||
         argument.size > REPLICA_OPERATE_BYTES_MAX || operation < REPLICA_HEALTH ||
         operation > REPLICA_OPERATION_LAST) {
-        log_write(LOG_WARN, OPERATOR_LOG, "dropped a malformed request");
+        log_write(LOG_WARN, OPERATOR_LOG, "dropped a malformed operator request");
         return;
     }
     for (request = TAILQ_FIRST(&replica->operators.requests); request != NULL;
@@ -249,7 +249,7 @@ void replica_on_operated(struct replica *replica, raft_id from, struct slice pay
     char failure[REPLICA_OPERATE_BYTES_MAX + 64];
 
     if (!message_get_operated(payload, &number, &status, &text)) {
-        log_write(LOG_WARN, OPERATOR_LOG, "dropped a malformed answer");
+        log_write(LOG_WARN, OPERATOR_LOG, "dropped a malformed response to an operator request");
         return;
     }
     while (request != NULL && (request->state != REQUEST_SENT || request->request != number ||
@@ -397,7 +397,9 @@ static void operator_on_taken_out(void *context, const char *failure, struct sli
 
     (void)answer;
     if (failure != NULL) {
-        log_write(LOG_WARN, OPERATOR_LOG, "leaving without being taken out first: %s", failure);
+        log_write(LOG_WARN, OPERATOR_LOG,
+                  "failed to remove this server from the Raft configuration, leaving anyway: %s",
+                  failure);
     }
     membership_leave(replica->membership, operator_on_left, replica);
 }

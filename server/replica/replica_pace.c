@@ -46,14 +46,14 @@ int replica_pace_open(struct replica *replica, struct errmsg *err)
 
     pace->fd = timerfd_create(CLOCK_MONOTONIC, TFD_NONBLOCK | TFD_CLOEXEC);
     if (pace->fd < 0) {
-        return errmsg_set_errno(err, STORE_EIO, "cannot make a timer");
+        return errmsg_set_errno(err, STORE_EIO, "cannot create a timer");
     }
     pace->poll = malloc(sizeof(*pace->poll));
     if (pace->poll == NULL || uv_poll_init(replica->options.loop, pace->poll, pace->fd) != 0) {
         free(pace->poll);
         pace->poll = NULL;
         (void)close(pace->fd);
-        return errmsg_set(err, STORE_ENOMEM, "cannot set up the loop");
+        return errmsg_set(err, STORE_ENOMEM, "cannot set up the event loop");
     }
     pace->poll->data = replica;
     (void)uv_poll_start(pace->poll, UV_READABLE, pace_on_timer); /* Cannot fail after the init. */

@@ -144,7 +144,7 @@ void replica_on_peer_status(struct replica *replica, raft_id from, struct slice 
     struct replica_peer_status *peer_status;
 
     if (!message_get_peer_status(payload, &message)) {
-        log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed standing of a server");
+        log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed peer status message");
         return;
     }
     if (replica_peer_status_of(replica, from) == NULL) {

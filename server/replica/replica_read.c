@@ -298,7 +298,7 @@ void replica_on_read_at(struct replica *replica, struct slice payload)
     struct message_answer answer;
 
     if (!message_get_answer(payload, &answer)) {
-        log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed answer");
+        log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed response to a read request");
         return;
     }
     read_answer_local(replica, answer.request, answer.status == MESSAGE_OK, answer.index);

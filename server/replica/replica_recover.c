@@ -103,7 +103,7 @@ static int recover_read_peers(const json_t *root, const struct replica *replica,
 
     if (!json_is_array(root) || json_array_size(root) == 0 ||
         json_array_size(root) > RAFT_SERVERS_MAX) {
-        return recover_fail(err, path, "it must be a list of 1 to 16 peers");
+        return recover_fail(err, path, "the file must contain a list of 1 to 16 peers");
     }
     memset(out, 0, sizeof(*out));
     for (size_t i = 0; i < json_array_size(root); i++) {
@@ -119,7 +119,8 @@ static int recover_read_peers(const json_t *root, const struct replica *replica,
     }
     if (!voter || !self) {
         return recover_fail(err, path,
-                            voter ? "this server's own id is not in it" : "it has no voter");
+                            voter ? "the file does not list this server's own id"
+                                  : "the file lists no voter");
     }
     return 0;
 }
@@ -212,7 +213,8 @@ int replica_recover_write(struct replica *replica, const struct raft_state *stat
     }
     replica->recovery.done = true;
     if (recover_is_written(state, &configuration)) {
-        log_write(LOG_INFO, REPLICA_LOG, "the configuration of peers.json was written before");
+        log_write(LOG_INFO, REPLICA_LOG,
+                  "the configuration from peers.json is already in the Raft log");
         return 0;
     }
     const struct raft_entry entry = {.index = state->last_index + 1,
@@ -233,7 +235,7 @@ int replica_recover_write(struct replica *replica, const struct raft_state *stat
         return errmsg_set(err, STORE_EIO, "cannot write the recovered configuration: %s",
                           wal_strerror(rc));
     }
-    log_write(LOG_WARN, REPLICA_LOG, "forcing the configuration of peers.json: servers=%zu",
+    log_write(LOG_WARN, REPLICA_LOG, "forcing the Raft configuration from peers.json: servers=%zu",
               configuration.count);
     return 0;
 }

@@ -207,7 +207,7 @@ static void session_on_reap_done(void *context, enum replica_error error,
     (void)context;
     (void)result;
     if (error != REPLICA_OK) {
-        log_write(LOG_DEBUG, SESSION_LOG, "reaping failed, will be tried again: %s",
+        log_write(LOG_DEBUG, SESSION_LOG, "failed to reap tombstones, will retry: %s",
                   replica_strerror(error));
     }
 }
@@ -419,7 +419,7 @@ void replica_on_renewed(struct replica *replica, struct slice payload)
     struct message_answer answer;
 
     if (!message_get_answer(payload, &answer)) {
-        log_write(LOG_WARN, SESSION_LOG, "dropped a malformed answer");
+        log_write(LOG_WARN, SESSION_LOG, "dropped a malformed response to a session renewal");
         return;
     }
     for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);

@@ -107,7 +107,7 @@ static void snapshot_start(struct replica *replica, enum snapshot_step step,
     replica->snapshots.work = work;
     if (uv_queue_work(replica->options.loop, &work->request, snapshot_on_work,
                       snapshot_on_worked) != 0) {
-        replica_fatal("cannot start a worker");
+        replica_fatal("cannot start a worker thread");
     }
 }
 
@@ -163,7 +163,7 @@ static void snapshot_trim_log(struct replica *replica)
 static void snapshot_taken(struct replica *replica, struct replica_snapshot_work *work)
 {
     if (work->rc != SNAPSHOT_OK) {
-        log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot take a snapshot, will be tried again: %s",
+        log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot take a snapshot, will retry: %s",
                   work->err.text);
         return;
     }
@@ -208,8 +208,7 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
 
     if (snapshot_writer_begin(replica->snapshots.dir, replica->store, configuration, &writer,
                               &err) != SNAPSHOT_OK) {
-        log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot take a snapshot, will be tried again: %s",
-                  err.text);
+        log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot take a snapshot, will retry: %s", err.text);
         return;
     }
     metrics_time_ns(replica->options.metrics, METRIC_RAFT_SNAPSHOT_CREATE, uv_hrtime() - start_ns);
@@ -231,7 +230,7 @@ void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice
     char *chunk;
 
     if (!message_get_snapshot(payload, &asked)) {
-        log_write(LOG_WARN, SNAPSHOT_LOG, "dropped a malformed question for a snapshot");
+        log_write(LOG_WARN, SNAPSHOT_LOG, "dropped a malformed snapshot request");
         return;
     }
     if (newest->index == 0) {
@@ -298,8 +297,7 @@ static void snapshot_fetch_failed(struct replica *replica, const struct errmsg *
     replica->snapshots.fetch_retry_ms = now_ms + REPLICA_SNAPSHOT_RETRY_MS;
     if (now_ms >= replica->snapshots.fetch_log_ms) {
         replica->snapshots.fetch_log_ms = now_ms + REPLICA_SNAPSHOT_LOG_MS;
-        log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot receive a snapshot, will be tried again: %s",
-                  err->text);
+        log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot receive a snapshot, will retry: %s", err->text);
     }
     snapshot_fetch_end(replica);
 }
@@ -358,7 +356,7 @@ void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct sli
     int rc;
 
     if (!message_get_snapshot(payload, &chunk)) {
-        log_write(LOG_WARN, SNAPSHOT_LOG, "dropped a malformed piece of a snapshot");
+        log_write(LOG_WARN, SNAPSHOT_LOG, "dropped a malformed snapshot chunk");
         return;
     }
     if (from != replica->snapshots.fetch.from || chunk.index < replica->snapshots.fetch.index ||
@@ -398,7 +396,7 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
     int rc;
 
     if (work->rc != SNAPSHOT_OK) {
-        log_write(LOG_ERROR, SNAPSHOT_LOG, "the received snapshot is not sound: %s",
+        log_write(LOG_ERROR, SNAPSHOT_LOG, "failed to verify and store the received snapshot: %s",
                   work->err.text);
         return;
     }
@@ -433,10 +431,11 @@ void replica_snapshot_wait(struct replica *replica, const struct snapshot_meta *
     assert(rc == SNAPSHOT_EFULL || rc == SNAPSHOT_ENOMEM);
     if (!replica->apply.failed) {
         log_write(LOG_ERROR, SNAPSHOT_LOG,
-                  "the snapshot has no room beside the present state: this server %s until there "
-                  "is, and follows the others then: index=%llu applied_index=%llu: %s",
-                  replica->apply.index > 0 ? "goes on showing the old state"
-                                           : "has none and answers nothing from it",
+                  "not enough space to load the snapshot beside the current state: this server %s "
+                  "until you free disk space or raise limits.state_max_size, and then catches up: "
+                  "index=%llu applied_index=%llu: %s",
+                  replica->apply.index > 0 ? "serves the old state"
+                                           : "has no state and refuses reads",
                   (unsigned long long)meta->index, (unsigned long long)replica->apply.index, why);
     }
     replica_apply_hold(replica, true);

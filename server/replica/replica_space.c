@@ -57,8 +57,9 @@ void replica_space_check(struct replica *replica, size_t bytes)
                  space_of_log(replica) < 2 * REPLICA_DISK_RESERVE_BYTES;
     if (full != space->store_full) {
         log_write(full ? LOG_ERROR : LOG_INFO, REPLICA_LOG,
-                  full ? "the store is almost full, a leader refuses writes: used=%llu limit=%llu "
-                         "disk_free=%llu"
+                  full ? "the store is almost full, so this server refuses writes while it is the "
+                         "leader; free disk space or raise limits.state_max_size: used=%llu "
+                         "limit=%llu disk_free=%llu"
                        : "the store has space again: used=%llu limit=%llu disk_free=%llu",
                   (unsigned long long)usage.used_bytes, (unsigned long long)usage.limit_bytes,
                   (unsigned long long)usage.disk_free_bytes);
@@ -100,7 +101,7 @@ void replica_on_space(struct replica *replica, raft_id from, struct slice payloa
     struct replica_space *space = &replica->space;
 
     if (payload.size != 1) {
-        log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed word about space");
+        log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed disk space report");
         return;
     }
     replica_space_forget(replica, from);
@@ -137,8 +138,9 @@ static void space_hand_over(struct replica *replica, uint64_t now_ms)
     space->retry_ms = now_ms + election_ms;
     switch (replica_transfer(replica, false)) {
     case RAFT_OK:
-        log_write(LOG_WARN, REPLICA_LOG,
-                  "handing leadership over to a server that has space: there is none here");
+        log_write(
+            LOG_WARN, REPLICA_LOG,
+            "this server is out of space, transferring leadership to a server that has space");
         space->retry_ms = now_ms + (election_ms << space->tries);
         space->tries += space->tries < SPACE_TRIES_MAX ? 1 : 0;
         space->alone_logged = false;
@@ -146,8 +148,8 @@ static void space_hand_over(struct replica *replica, uint64_t now_ms)
     case RAFT_EINVAL:
         if (!space->alone_logged) {
             log_write(LOG_WARN, REPLICA_LOG,
-                      "no other server has space and can take over: writes are refused until there "
-                      "is space here");
+                      "no other server has enough space to take over leadership: writes are "
+                      "refused until you free space on this server");
         }
         space->alone_logged = true;
         break;

@@ -461,7 +461,7 @@ void replica_on_proposed(struct replica *replica, struct slice payload)
     struct replica_proposal *next;
 
     if (!message_get_answer(payload, &answer)) {
-        log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed answer");
+        log_write(LOG_WARN, REPLICA_LOG, "dropped a malformed response to a forwarded write");
         return;
     }
     for (struct replica_proposal *proposal = TAILQ_FIRST(&replica->writes.sent); proposal != NULL;

@@ -59,13 +59,13 @@ static const char *client_tell_all(const struct client_read *read, struct slice 
             struct catalog_registration registration;
 
             if (!command_registration(reader_string(&it), &registration)) {
-                return "the server's answer is malformed";
+                return "the server's response is malformed";
             }
             if (!slice_equal_nocase(registration.node.name, buffer_slice(&read->node))) {
                 return NULL; /* Another node, whose id begins like this name. */
             }
             if (!client_tell(&read->reader, &registration, checks == 1)) {
-                return "the server's answer is malformed";
+                return "the server's response is malformed";
             }
         }
     }
@@ -334,9 +334,9 @@ void client_catalog_deinit(struct client_catalog *catalog)
     for (struct client_read *read = LIST_FIRST(&catalog->reads), *next; read != NULL; read = next) {
         next = LIST_NEXT(read, entry);
         upstream_cancel(read->call);
-        client_read_end(read, "the agent stops");
+        client_read_end(read, "the agent is shutting down");
     }
-    client_fail_writes(catalog, true, "the agent stops");
+    client_fail_writes(catalog, true, "the agent is shutting down");
     if (catalog->watch != NULL) {
         upstream_cancel(catalog->watch);
     }

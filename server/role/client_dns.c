@@ -246,7 +246,7 @@ static void save_on_done(uv_work_t *work, int status)
     snapshot_writer_free(dns->writer);
     dns->writer = NULL;
     if (status == 0 && dns->save_rc != 0) {
-        log_write(LOG_WARN, "agent.dns", "cannot keep for a restart what DNS knows: %s",
+        log_write(LOG_WARN, "agent.dns", "failed to save the DNS mirror to disk: %s",
                   dns->save_err.text);
     }
     if (dns->stopped) {
@@ -281,13 +281,13 @@ static void dns_load(struct client_dns *dns, const char *data_dir)
     if ((size_t)snprintf(path, sizeof(path), "%s/dns", data_dir) >= sizeof(path) ||
         snapshot_dir_open(path, &dns->snapshots, &err) != 0 ||
         snapshot_list(dns->snapshots, metas, SNAPSHOT_KEPT, &count, &err) != 0) {
-        log_write(LOG_WARN, "agent.dns", "cannot read what DNS knew: %s", err.text);
+        log_write(LOG_WARN, "agent.dns", "failed to load the saved DNS mirror: %s", err.text);
     }
     for (size_t i = 0; i < count; i++) {
         if (snapshot_load(dns->snapshots, &metas[i], dns->store, NULL, &err) == 0) {
             return;
         }
-        log_write(LOG_WARN, "agent.dns", "cannot read what DNS knew: %s", err.text);
+        log_write(LOG_WARN, "agent.dns", "failed to load the saved DNS mirror: %s", err.text);
     }
 }
 
@@ -314,9 +314,10 @@ static int dns_open(struct client_dns *dns, const char *data_dir, struct errmsg 
     if (mirror_new(&mirror, dns_now_ms(), &dns->mirror, err) == 0) {
         return 0;
     }
-    log_write(LOG_WARN, "agent.dns", "what DNS knew is of another version: %s", err->text);
+    log_write(LOG_WARN, "agent.dns",
+              "discarding the saved DNS mirror, which another version wrote: %s", err->text);
     return store_load_begin(dns->store, &nothing) != 0 || store_load_commit(&nothing, 0, 0) != 0
-               ? errmsg_set(err, -1, "cannot empty the store of DNS")
+               ? errmsg_set(err, -1, "cannot clear the DNS mirror")
                : mirror_new(&mirror, dns_now_ms(), &dns->mirror, err);
 }
 
@@ -325,7 +326,7 @@ static int dns_open(struct client_dns *dns, const char *data_dir, struct errmsg 
 static int dns_open_handles(struct client_dns *dns, uv_loop_t *loop, struct errmsg *err)
 {
     if (uv_async_init(loop, &dns->async, dns_on_wants) != 0) {
-        return errmsg_set(err, -1, "cannot start DNS: no event handle");
+        return errmsg_set(err, -1, "cannot start DNS: failed to create an event loop handle");
     }
     (void)uv_timer_init(loop, &dns->timer); /* cannot fail */
     (void)uv_timer_init(loop, &dns->save_timer);

@@ -259,9 +259,9 @@ static void server_log_leaderless(const struct server *server)
     }
     log_write(LOG_ERROR, "agent.server",
               "No cluster leader, %s: since=%s voters=%zu missing=\"%.*s\" see=%s",
-              voters == 0         ? "this server is in no cluster yet"
-              : here > voters / 2 ? "no election is won"
-                                  : "the majority is lost",
+              voters == 0         ? "this server has not joined a cluster yet"
+              : here > voters / 2 ? "no server has won an election"
+                                  : "a majority of the voters is unreachable",
               wall_format(wall_now_ms() - server->leaderless_ms, since), voters, (int)missing.size,
               buffer_slice(&missing).data,
               voters == 0 ? "docs/how-to/deploy.md#how-hosts-join"

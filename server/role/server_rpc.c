@@ -37,11 +37,12 @@ static void rpc_count_consul_servers(struct server *server)
     }
     if (consul_server != NULL && !server->consul_servers.any) {
         log_write(LOG_WARN, "agent.server",
-                  "a server of Consul's is a member, so Consul's agents are not served here: "
-                  "name=%s see=docs/how-to/migration.md",
+                  "not serving Consul agents because a Consul server is still a member: name=%s "
+                  "see=docs/how-to/migration.md",
                   consul_server->name);
     } else if (consul_server == NULL && server->consul_servers.any) {
-        log_write(LOG_INFO, "agent.server", "Consul's servers are gone: serving its agents");
+        log_write(LOG_INFO, "agent.server",
+                  "no Consul server is a member any more, now serving Consul agents");
     }
     server->consul_servers.any = consul_server != NULL;
     server->consul_servers.counted = true;

@@ -72,7 +72,7 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         two.kill()
         fire("NoLeader StaleDNS")
         assert not left
-        line = wait_for("a line", lambda: re.search(r"the majority is lost: since=20\S+ .*missing=(.*) see=(docs/\S+)#(\S+)", one.log()), 60)
+        line = wait_for("a line", lambda: re.search(r"a majority of the voters is unreachable: since=20\S+ .*missing=(.*) see=(docs/\S+)#(\S+)", one.log()), 60)
         assert two.name in line[1] and three.name in line[1]
         assert "## " + line[3].replace("-", " ") in pathlib.Path(ROOT, line[2]).read_text().lower()
 

@@ -51,11 +51,11 @@ def test_servers_that_expect_different_numbers_form_no_cluster():
         for number, server in enumerate(cluster.servers):
             cluster.extra = {"bootstrap_expect": 2 if number == 0 else 3}
             server.start()
-        wait_for("the complaint", lambda: all("expects another number" in server.log()
+        wait_for("the complaint", lambda: all("different bootstrap_expect" in server.log()
                                               for server in cluster.servers), 60)
         time.sleep(3)
         for server in cluster.servers:
             assert server.leader() == ""
-            assert server.log().count("expects another number") == 1
+            assert server.log().count("different bootstrap_expect") == 1
     finally:
         cluster.close()

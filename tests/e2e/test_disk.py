@@ -96,15 +96,15 @@ def test_a_leader_whose_disk_hangs_hands_over(shim):
             said = others[0].leader()
             return said and leader.address not in said
         wait_for("another leader", another_is_named, 60)
-        assert "has not answered for" in leader.log()
-        assert "handing leadership over, because of the disk" in leader.log()
+        assert "has not responded for" in leader.log()
+        assert "transferring leadership because the disk" in leader.log()
         assert leader.alive()
         # What it cannot store it does not apply, either; what it has it shows.
         assert leader.get_json("/v1/kv/k?stale") is not None
         leader.disk(None)
         cluster.wait_leader(60)
         cluster.wait_equal(60)
-        wait_for("its telling so", lambda: "disk of the Raft log answers again" in leader.log(), 60)
+        wait_for("its telling so", lambda: "disk of the Raft log is responding again" in leader.log(), 60)
 
 
 def test_a_leader_whose_disk_hangs_keeps_its_place_when_told_to(shim):
@@ -149,7 +149,7 @@ def stop_with_a_hung_disk(server):
             server.put("k", "2", timeout=1)
         except (OSError, ValueError):
             pass  # Nobody waits for it; the disk has it to write.
-        return "has not answered for" in server.log()
+        return "has not responded for" in server.log()
     wait_for("a write that the disk does not take", stuck, 60)
     server.process.terminate()
     wait_for("the stop", lambda: "Requesting shutdown" in server.log(), 60)
@@ -162,7 +162,7 @@ def test_a_disk_that_hangs_at_a_stop_does_not_keep_the_process(shim):
         stop_with_a_hung_disk(server)
         assert server.process.wait(60) == 1
         server.process = None
-        assert "the server did not stop in" in server.log()
+        assert "shutdown did not finish in" in server.log()
         server.disk(None)
         server.start()
         wait_for("what was acknowledged", lambda: server.get_json("/v1/kv/k") is not None, 60)
@@ -180,7 +180,7 @@ def test_a_second_signal_ends_a_stop_that_hangs(shim):
         wait_for("the end", ended, 60)
         assert server.process.wait() == 1
         server.process = None
-        assert "second signal, exiting at once" in server.log()
+        assert "second signal, exiting immediately" in server.log()
 
 
 def test_a_slow_disk_is_warned_of_and_measured(shim):
@@ -332,9 +332,9 @@ def write_until_handed_over(leader, value, writes):
     taken = 0
     for number in range(writes):
         taken += leader.request("PUT", "/v1/kv/fill/%d" % number, value, timeout=60)[0] == 200
-        if "handing leadership over to a server that has space" in leader.log():
+        if "transferring leadership to a server that has space" in leader.log():
             return taken
-    wait_for("its handing over", lambda: "handing leadership over to" in leader.log(), 60)
+    wait_for("its handing over", lambda: "transferring leadership to" in leader.log(), 60)
     return taken
 
 
@@ -420,8 +420,8 @@ def test_where_every_disk_of_the_log_is_full_the_leader_stays(three):
         assert write_until_refused(leader, b"no space left on the Raft log's disk", value, 200) > 50
         for server in three.servers:
             wait_for("its word", lambda: "disk of the Raft log is full" in server.log(), 60)
-        wait_for("the leader's word", lambda: "no other server has space" in leader.log(), 60)
-        assert "handing leadership over" not in leader.log()
+        wait_for("the leader's word", lambda: "no other server has enough space" in leader.log(), 60)
+        assert "transferring leadership" not in leader.log()
         assert leader.get_json("/v1/kv/fill/0") is not None
 
 
@@ -487,7 +487,7 @@ def test_a_follower_without_space_for_a_restored_state_follows_when_there_is(thr
         assert status == 200, text
         assert leader.get_json("/v1/kv/restored/?keys") is not None
         assert leader.put("new", "1")  # The others go on.
-        wait_for("the follower's word", lambda: "has no room beside the present one"
+        wait_for("the follower's word", lambda: "not enough space to load the restored state"
                  in follower.log() or "cannot be written until there is space" in follower.log(), 60)
         assert follower.alive()
         assert follower.get_json("/v1/kv/old?stale") is not None  # All of the old state,
@@ -499,10 +499,10 @@ def test_a_follower_without_space_for_a_restored_state_follows_when_there_is(thr
         wait_for("the restored state",
                  lambda: follower.request("GET", "/v1/kv/new?stale")[0] == 200, 60)
         three.wait_equal(60)
-        wait_for("its telling so", lambda: "there is space again" in follower.log(), 60)
+        wait_for("its telling so", lambda: "space is available again" in follower.log(), 60)
 
 
-NO_ROOM = "has no room beside the present"
+NO_ROOM = "not enough space to load the"
 
 
 def gauge_of(server, name):
@@ -557,7 +557,7 @@ def test_a_follower_without_space_for_a_snapshot_follows_when_there_is():
             wait_for("the leader's state",
                      lambda: follower.request("GET", "/v1/kv/old?stale")[0] == 404, 60)
             cluster.wait_equal(60)
-            wait_for("its telling so", lambda: "there is space again" in follower.log(), 60)
+            wait_for("its telling so", lambda: "space is available again" in follower.log(), 60)
             assert follower.log().count(NO_ROOM) == 1
         failed = False
     finally:
@@ -639,7 +639,7 @@ def test_a_state_at_its_limit_refuses_what_grows():
         for number in range(120):
             assert leader.put("k/%d" % number, value)
         wait_for("the follower's word",
-                 lambda: "raise limits.state_max_size" in follower.log(), 60)
+                 lambda: "Free disk space or raise limits.state_max_size" in follower.log(), 60)
         assert follower.get_json("/v1/kv/k/0?keys&stale") is not None
         follower.stop()
         follower.state_max_mib = 1024

@@ -228,7 +228,7 @@ def test_a_peers_json_that_cannot_be_right_is_refused():
                             ('["%s"]' % address, '"id" of a server'),
                             ('[{"id": "x", "address": "%s"}]' % address, '"id" of a server'),
                             ('[{"id": "11111111-1111-1111-1111-111111111111", "address": "%s"}]' %
-                             address, "own id is not in it")):
+                             address, "does not list this server's own id")):
             server.kill()
             with open(path, "w", encoding="utf-8") as file:
                 file.write(peers)

@@ -56,7 +56,7 @@ def test_a_lost_state_is_loaded_from_a_snapshot_and_the_log():
             victim.start()
             cluster.wait_leader()
             cluster.wait_equal()
-            assert "loaded from a snapshot" in victim.log()
+            assert "loading the state from a snapshot" in victim.log()
 
 
 def test_kills_while_snapshots_are_taken_and_installed_lose_nothing():

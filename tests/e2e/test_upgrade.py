@@ -52,7 +52,7 @@ def test_a_lock_is_held_all_the_way_up_and_back(former):
         switch(one, BINARY)
         # The warning must appear exactly when the data directory changes its format, and before anything is written.
         new_format = format_file.read_text() != former_format
-        assert ("way back is a snapshot" in one.log().rpartition("---- started")[2].partition("log opened")[0]) == new_format
+        assert ("downgrade only by restoring a snapshot" in one.log().rpartition("---- started")[2].partition("log opened")[0]) == new_format
         switch(leader, BINARY)
         wait_for("a leader of this version", lambda: cluster.wait_leader() is not two or two.request("POST", "/v1/operator/raft/transfer-leader") is None, 60)
         assert one.put("mixed", "", "?acquire=" + session)

@@ -327,9 +327,9 @@ static void what_is_no_command_does_not_get_into_the_log(void **state)
     command_encode_kv(&command, COMMAND_KV_SET, slice_from(key, COMMAND_KEY_BYTES_MAX + 1),
                       SLICE_EMPTY, 0, 0, NULL);
     alone_write(&alone, buffer_slice(&command), &write);
-    assert_string_equal(write.failure, "the write is malformed, or beyond a bound");
+    assert_string_equal(write.failure, "the write is malformed or exceeds a limit");
     alone_write(&alone, SLICE_LITERAL("short"), &write);
-    assert_string_equal(write.failure, "the write is malformed, or beyond a bound");
+    assert_string_equal(write.failure, "the write is malformed or exceeds a limit");
     alone_put(&alone, "k", &write);
     assert_string_equal(write.failure, "");
     alone_stop(&alone);

@@ -1,3 +1,5 @@
+/* Encodes and decodes the messages that servers exchange. */
+
 #include "server/replica/message.h"
 
 #include <string.h>

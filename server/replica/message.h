@@ -1,11 +1,14 @@
 #ifndef SERVER_REPLICA_MESSAGE_H
 #define SERVER_REPLICA_MESSAGE_H
 
-/* What servers say to each other on the server port, as bytes: Raft messages with their entries,
- * and the RPCs that forward writes, reads and renewals to the leader. Requests and answers are
- * messages of their own, matched by the request's number. Decoding trusts nothing: a message with
- * a flag that is not known, or with anything after its last field, is malformed. So what is new
- * needs a frame type of its own, which servers of an older version skip. */
+/* Encoding of the messages that servers exchange on the server port: Raft messages with their
+ * entries, and the RPCs that forward writes, reads and session renewals to the leader. A response
+ * is a separate message that carries the number of its request.
+ *
+ * The message_put_ functions append to a buffer and set its `failed` flag if memory runs out. The
+ * message_get_ functions do not trust their input: an unknown flag or extra bytes after the last
+ * field make a message malformed. New data therefore needs a new frame type, which older servers
+ * skip. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -19,107 +22,137 @@
 
 enum message_type {
     MESSAGE_RAFT = LINK_TYPE_FIRST,
-    MESSAGE_PROPOSE,  /* commands for the leader's log */
-    MESSAGE_PROPOSED, /* the (term, index) that they were given, or why not */
-    MESSAGE_READ,     /* asks for the leader's commit index */
+    MESSAGE_PROPOSE,  /* commands to append to the leader's log */
+    MESSAGE_PROPOSED, /* the term and index of those commands, or an error */
+    MESSAGE_READ,     /* request for the leader's commit index */
     MESSAGE_READ_AT,
-    MESSAGE_RENEW, /* restart a session's TTL timer */
+    MESSAGE_RENEW, /* request to restart a session's TTL timer */
     MESSAGE_RENEWED,
-    MESSAGE_SNAPSHOT_GET,   /* asks for a piece of a snapshot */
-    MESSAGE_SNAPSHOT_CHUNK, /* a piece, and what it is a piece of */
-    MESSAGE_OPERATE,        /* what an operator asks of the leader */
+    MESSAGE_SNAPSHOT_GET,   /* request for a chunk of a snapshot */
+    MESSAGE_SNAPSHOT_CHUNK, /* a chunk and the identity of its snapshot */
+    MESSAGE_OPERATE,        /* an operator's request to the leader */
     MESSAGE_OPERATED,
-    MESSAGE_UNUSED,         /* user events of earlier versions */
-    MESSAGE_SPACE,          /* one byte: whether the sender's disk is full, or almost; no answer */
-    MESSAGE_PEER_STATUS,    /* what a server says of itself; no answer */
-    MESSAGE_FAILURE_REPORT, /* the members that a server holds for failed; no answer */
-    MESSAGE_VITALS,         /* follows each MESSAGE_PEER_STATUS */
+    MESSAGE_UNUSED, /* reserved; earlier versions sent user events with this type */
+    /* One byte that says whether the sender is short of disk space. It has no response. */
+    MESSAGE_SPACE,
+    MESSAGE_PEER_STATUS,    /* the sender's peer status; has no response */
+    MESSAGE_FAILURE_REPORT, /* the members that the sender cannot reach; has no response */
+    MESSAGE_VITALS, /* the sender's replica_condition, sent after each MESSAGE_PEER_STATUS */
 };
 
 enum {
-    MESSAGE_ENTRIES_MAX = 4096,  /* in one append request */
-    MESSAGE_COMMANDS_MAX = 4096, /* in one proposal */
+    MESSAGE_ENTRIES_MAX = 4096,  /* most log entries in one append request */
+    MESSAGE_COMMANDS_MAX = 4096, /* most commands in one forwarded proposal */
 };
 
-/* Begins an append request or any other Raft message: follow with message_put_entry for each of
- * message->entry_count entries. */
+/* Appends a Raft message without its entries. The caller must then call message_put_entry
+ * message->entry_count times. */
 void message_put_raft(struct buffer *out, const struct raft_message *message);
+/* Appends one log entry to the Raft message that message_put_raft began. The entry's data is
+ * copied. */
 void message_put_entry(struct buffer *out, const struct raft_entry *entry);
-/* `entries` has room for MESSAGE_ENTRIES_MAX; their data is borrowed from the payload. False when
- * malformed. */
+/* Decodes a Raft message and its entries. `entries` must have space for MESSAGE_ENTRIES_MAX
+ * elements, whose data will point into `payload`. Returns false if the message is malformed. */
 bool message_get_raft(struct slice payload, struct raft_message *message,
                       struct raft_entry *entries);
 
-/* A proposal: message_put_propose, then `count` times buffer_put_string(out, command). */
+/* Appends the header of a MESSAGE_PROPOSE. The caller must then append `count` commands with
+ * buffer_put_string. */
 void message_put_propose(struct buffer *out, uint64_t request, uint32_t count);
-/* Gives the head; the commands follow as strings in `*reader`, checked to be whole. */
+/* Decodes the header of a MESSAGE_PROPOSE and checks that `count` complete commands follow. The
+ * caller reads them with reader_string from `*reader`, which points into `payload`. Returns false
+ * if the message is malformed. */
 bool message_get_propose(struct slice payload, uint64_t *request, uint32_t *count,
                          struct reader *reader);
 
 enum message_status {
     MESSAGE_OK = 0,
-    MESSAGE_NOT_LEADER = 1, /* nothing has happened: ask the new leader */
-    MESSAGE_FAILED = 2,     /* with an error text */
+    MESSAGE_NOT_LEADER = 1, /* the request had no effect and can be sent to the new leader */
+    MESSAGE_FAILED = 2,     /* the response carries an error text */
 };
 
+/* The payload of MESSAGE_PROPOSED, MESSAGE_READ_AT and MESSAGE_RENEWED. */
 struct message_answer {
     uint64_t request;
     enum message_status status;
     struct slice error;
-    uint64_t term;  /* MESSAGE_PROPOSED */
-    uint64_t index; /* MESSAGE_PROPOSED: of the first command; MESSAGE_READ_AT, MESSAGE_RENEWED:
-                       read index */
-    bool found;     /* MESSAGE_RENEWED */
+    uint64_t term; /* MESSAGE_PROPOSED: the term of the new entries */
+    /* In MESSAGE_PROPOSED, the log index of the first command. In MESSAGE_READ_AT and
+     * MESSAGE_RENEWED, the index that the receiver must apply before it reads. */
+    uint64_t index;
+    bool found; /* MESSAGE_RENEWED: whether the session exists */
 };
 
+/* Appends the response to a proposal, read or renewal. */
 void message_put_answer(struct buffer *out, const struct message_answer *answer);
+/* Decodes the response to a proposal, read or renewal. answer->error points into `payload`. Returns
+ * false if the message is malformed. */
 bool message_get_answer(struct slice payload, struct message_answer *answer);
 
-/* Which snapshot (all 0: the newest one), and from where on. In an answer the bytes follow the
- * head. */
+/* A request for a snapshot chunk, or the response. The first four fields identify the snapshot; a
+ * request sets them to 0 to get the newest one. `offset` is the chunk's position in the file. */
 struct message_snapshot {
     uint64_t index;
     uint64_t term;
     uint64_t bytes;
     uint32_t checksum;
     uint64_t offset;
-    struct slice data; /* answers only; borrowed */
+    struct slice data; /* the chunk's bytes, borrowed; empty in a request */
 };
+/* Appends the payload of a MESSAGE_SNAPSHOT_GET or MESSAGE_SNAPSHOT_CHUNK. */
 void message_put_snapshot(struct buffer *out, const struct message_snapshot *snapshot);
+/* Decodes a snapshot request or chunk. snapshot->data points into `payload`. Returns false if the
+ * message is malformed. */
 bool message_get_snapshot(struct slice payload, struct message_snapshot *snapshot);
 
-/* `operation`: enum replica_operation, not checked here. */
+/* Appends an operator's request. `operation` is an enum replica_operation. */
 void message_put_operate(struct buffer *out, uint64_t request, uint8_t operation,
                          struct slice argument);
+/* Decodes an operator's request. `*argument` points into `payload`. The caller must check that
+ * `*operation` is a valid enum replica_operation. Returns false if the message is malformed. */
 bool message_get_operate(struct slice payload, uint64_t *request, uint8_t *operation,
                          struct slice *argument);
-/* `text`: with MESSAGE_OK what was asked for, with MESSAGE_FAILED why not. */
+/* Appends the response to an operator's request. `text` is the result for MESSAGE_OK and the error
+ * text for MESSAGE_FAILED. */
 void message_put_operated(struct buffer *out, uint64_t request, enum message_status status,
                           struct slice text);
+/* Decodes the response to an operator's request. `*text` points into `payload`. Returns false if
+ * the message is malformed. */
 bool message_get_operated(struct slice payload, uint64_t *request, enum message_status *status,
                           struct slice *text);
 
 struct message_peer_status {
-    bool fresh;     /* its log does not hold yet what a vote of it would speak for */
-    bool led;       /* it leads, or has a leader */
-    raft_id choice; /* whom it would have make the first configuration; 0: nobody */
+    bool fresh;     /* the sender began with an empty log and may not vote until it has caught up */
+    bool led;       /* the sender is the leader or knows one */
+    raft_id choice; /* the server that the sender chose to bootstrap the cluster, or 0 */
 };
+/* Appends the payload of a MESSAGE_PEER_STATUS. */
 void message_put_peer_status(struct buffer *out, const struct message_peer_status *peer_status);
+/* Decodes a MESSAGE_PEER_STATUS. Returns false if the message is malformed. */
 bool message_get_peer_status(struct slice payload, struct message_peer_status *peer_status);
 
+/* Appends the payload of a MESSAGE_VITALS. */
 void message_put_vitals(struct buffer *out, const struct replica_condition *condition);
+/* Decodes a MESSAGE_VITALS. Returns false if the message is malformed, in which case `*out` may be
+ * partly overwritten. */
 bool message_get_vitals(struct slice payload, struct replica_condition *out);
 
-/* Node ids, 16 bytes each, ascending: nothing else may be in MESSAGE_FAILURE_REPORT. */
+/* Returns whether `payload` is a valid MESSAGE_FAILURE_REPORT, which consists of 16-byte node IDs
+ * in strictly ascending order. */
 bool message_failure_report_valid(struct slice payload);
 
+/* Appends a read request. If `quorum` is true, the leader must confirm its leadership with a quorum
+ * instead of relying on its lease. */
 void message_put_read(struct buffer *out, uint64_t request, bool quorum);
+/* Decodes a read request. Returns false if the message is malformed. */
 bool message_get_read(struct slice payload, uint64_t *request, bool *quorum);
 
-/* `sender`: an encoded journal_entry; empty as long as a server of a version without the journal
- * may get it. */
+/* Appends a request to renew `session`. `sender` is an encoded journal_entry that describes the
+ * client. It must be empty if the receiver's version may predate the journal. */
 void message_put_renew(struct buffer *out, uint64_t request, const struct uuid *session,
                        struct slice sender);
+/* Decodes a renewal request. `*sender` points into `payload` and is either empty or a valid encoded
+ * journal_entry. Returns false if the message is malformed. */
 bool message_get_renew(struct slice payload, uint64_t *request, struct uuid *session,
                        struct slice *sender);
 

@@ -1,3 +1,5 @@
+/* Maintains the links between this server and the other servers. */
+
 #include "server/replica/peers.h"
 
 #include <assert.h>
@@ -14,15 +16,15 @@
 
 #define LOG_MODULE "agent.server.peers"
 
-enum { PEERS_REPEAT_MS = 60 * 1000 }; /* between two log lines about refused connections */
+enum { PEERS_REPEAT_MS = 60 * 1000 }; /* shortest interval between logged refusals */
 
 struct peer {
-    raft_id id; /* 0: free slot */
+    raft_id id; /* 0 if the slot is free */
     struct link *link;
     char address[96];
-    bool mistaken; /* another server answers there, which was logged */
+    bool mistaken; /* a different server responded at the address, and that was logged */
 
-    uint64_t due_ns; /* when what is queued must be written; 0: nothing is queued */
+    uint64_t due_ns; /* when the queued frames must be written; 0 if none are queued */
 };
 
 struct peers {
@@ -35,14 +37,14 @@ struct peers {
     struct link_listener *listener;
     struct peer peers[PEERS_MAX];
     size_t count;
-    uint64_t refused_ms; /* when a refusal was last logged; 0: never */
+    uint64_t refused_ms; /* when a refusal was last logged; 0 if never */
 };
 
 raft_id peers_id(const struct uuid *node_id)
 {
     uint64_t hash = hash_bytes(HASH_INITIAL, node_id->bytes, UUID_BYTES);
 
-    hash ^= hash >> 32; /* FNV's low bits mix poorly upwards. */
+    hash ^= hash >> 32; /* Mix the high bits of the hash into its weaker low bits. */
     return hash == 0 ? 1 : hash;
 }
 
@@ -111,9 +113,10 @@ static void peers_on_refused(void *context, struct link *link, const char *reaso
     }
 }
 
-/* Who is dialled is in the configuration or a member. A server that we have yet to hear of is known
- * by the cluster's id: it may be a candidate whose addition this one has missed, and its election
- * may need our vote (Raft dissertation 4.1). Whoever merely found the port is neither. */
+/* Returns whether to accept frames from this peer. We accept them from the servers that we dial,
+ * which are in the Raft configuration or are gossip members. We also accept them from an unknown
+ * server with our cluster ID: it may be a candidate whose addition we missed, and it may need our
+ * vote (Raft dissertation 4.1). */
 static bool peers_hears(const struct peers *peers, const struct link_identity *identity)
 {
     return peers_find(peers, peers_id(&identity->id)) != NULL ||
@@ -127,7 +130,7 @@ static void peers_on_frame(void *context, struct link *link, uint8_t type, struc
 
     if (!peers_hears(peers, link_peer(link))) {
         if (type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS) {
-            return; /* A newcomer's first word: membership will tell of it in a moment. */
+            return; /* The sender is probably a new server that gossip will announce soon. */
         }
         peers_on_refused(peers, link,
                          "the peer is neither a server of this cluster nor a gossip member");
@@ -137,9 +140,10 @@ static void peers_on_frame(void *context, struct link *link, uint8_t type, struc
                              payload);
 }
 
-/* Whether somebody speaks under the number of a server that is dialled elsewhere, or of this one: a
- * copied data directory, or a server that moved and that membership has yet to find. Two that count
- * as one could vote twice, and the loss of the one would be taken for the loss of the other. */
+/* Returns whether a peer claims this server's ID, or the ID of a server that we dial at a different
+ * address. This happens if a data directory was copied, or if a server moved and gossip has not
+ * reported that yet. Two processes with one ID could vote twice, and the failure of one would be
+ * mistaken for the failure of the other. */
 static bool peers_is_impostor(const struct peers *peers, const struct link_identity *identity)
 {
     const raft_id id = peers_id(&identity->id);
@@ -153,7 +157,8 @@ static bool peers_is_impostor(const struct peers *peers, const struct link_ident
     return peer != NULL && strcmp(peer->address, address) != 0;
 }
 
-/* An incoming link only carries the other side's frames. Its context says that it was refused. */
+/* An incoming link carries only frames from the peer. We mark a link that we have refused by giving
+ * it a non-NULL context. */
 static void peers_on_incoming_up(void *context, struct link *link,
                                  const struct link_identity *identity)
 {
@@ -170,7 +175,7 @@ static void peers_on_incoming_down(void *context, struct link *link, const char 
     struct peers *peers = context;
 
     if (link_context(link) != NULL) {
-        return; /* The server whose node id it carries was not lost. */
+        return; /* We refused this link, so the real server with that node ID is unaffected. */
     }
     log_write(LOG_DEBUG, LOG_MODULE, "incoming connection ended: address=%s reason=\"%s\"",
               link_address(link), reason);
@@ -326,7 +331,7 @@ bool peers_send(struct peers *peers, raft_id to, uint8_t type, struct slice payl
 void peers_send_all(struct peers *peers, uint8_t type, struct slice payload)
 {
     for (size_t i = 0; i < peers->count; i++) {
-        (void)peers_send(peers, peers->peers[i].id, type, payload); /* False: not connected. */
+        (void)peers_send(peers, peers->peers[i].id, type, payload); /* Fails if not connected. */
     }
 }
 
@@ -334,7 +339,7 @@ uint64_t peers_flush(struct peers *peers, uint64_t now_ns)
 {
     uint64_t next_ns = UINT64_MAX;
 
-    /* First to those for whom somebody waits. */
+    /* The first pass writes urgent frames, and the second pass writes paced frames that are due. */
     for (int paced = 0; paced < 2; paced++) {
         for (struct peer *peer = peers->peers; peer < peers->peers + peers->count; peer++) {
             if (peer->due_ns != 0 && peer->due_ns <= (paced ? now_ns : PEERS_AT_ONCE)) {

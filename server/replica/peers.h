@@ -1,10 +1,12 @@
 #ifndef SERVER_REPLICA_PEERS_H
 #define SERVER_REPLICA_PEERS_H
 
-/* The other servers as the replica sees them: a listener on the server port, and one dialled link
- * to each. A server's frames to another one travel in order on its own link, answers included, so
- * that what a leader says of a proposal always arrives before the entries that it made of it.
- * Frames may be lost with a connection. */
+/* The replica's connections to the other servers: a listener on the server port, and one outgoing
+ * link to each server.
+ *
+ * A server sends all frames for a peer, including responses, in order on its own outgoing link. The
+ * leader's response to a proposal therefore arrives before the message that the entries are committed.
+ * Frames can be lost when a connection breaks. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -16,6 +18,7 @@
 #include "raft/raft.h"
 #include "server/net/link.h"
 
+/* The most servers to which this server keeps an outgoing link. */
 enum { PEERS_MAX = 64 };
 
 struct peers;
@@ -23,45 +26,60 @@ struct peers;
 struct peers_handlers {
     void *context;
     void (*on_frame)(void *context, raft_id from, uint8_t type, struct slice payload);
-    /* The dialled link came up; the dialled one, or one from there, went down. */
+    /* on_up is called when the outgoing link to a server is established. on_down is called when
+     * either the outgoing link or an incoming link from that server closes. */
     void (*on_up)(void *context, raft_id id);
     void (*on_down)(void *context, raft_id id);
 };
 
-/* A server's number in Raft: 64 bits hashed (FNV-1a, then mixed) from its node id. Never 0. */
+/* Returns a server's Raft ID, which is a 64-bit hash (FNV-1a with extra mixing) of its node ID. The
+ * result is never 0. */
 raft_id peers_id(const struct uuid *node_id);
 
+/* Starts listening on bind_ip:port. `self` and `handlers` are copied. Returns 0 and sets `*out`,
+ * which the caller frees with peers_free, or returns an error code and sets `err`. */
 int peers_new(uv_loop_t *loop, const char *bind_ip, uint16_t port, const struct link_identity *self,
               const struct peers_handlers *handlers, struct peers **out, struct errmsg *err);
+/* Closes all links and the server port, and frees `peers`. Accepts NULL. */
 void peers_free(struct peers *peers);
-/* The server port, for other protocols on it. */
+/* Returns the server port, so that other protocols can be served on it. The port is valid until
+ * peers_free. */
 struct port *peers_port(const struct peers *peers);
 
-/* Makes sure that `id` is dialled at `address` ("ip:port"). */
+/* Makes sure that there is an outgoing link to server `id` at `address` ("ip:port"), replacing any
+ * link to an older address. Returns 0, or an error code with `err` set if the link cannot be
+ * created or there are PEERS_MAX links already. */
 int peers_set(struct peers *peers, raft_id id, const char *address, struct errmsg *err);
-/* Forgets a server: its link is dropped, without on_down. Not known: nothing. Not from inside a
- * callback of that link. */
+/* Closes the outgoing link to a server without calling on_down. Does nothing if there is no such
+ * link. Must not be called from a callback of that link. */
 void peers_forget(struct peers *peers, raft_id id);
-/* The servers that are dialled; returns how many, `out` has PEERS_MAX. */
+/* Writes the IDs of all servers with an outgoing link, connected or not, to `out` and returns their
+ * number. `out` must have space for PEERS_MAX elements. */
 size_t peers_list(const struct peers *peers, raft_id *out);
+/* Returns whether the outgoing link to server `id` is connected. */
 bool peers_is_up(const struct peers *peers, raft_id id);
-/* False when it is lost at once (no link, full queue). */
+/* Copies a frame into the queue for server `to`; the next peers_flush writes it. Returns false if
+ * the frame was dropped because the link is down or its queue is full. */
 bool peers_send(struct peers *peers, raft_id to, uint8_t type, struct slice payload);
-/* This server has learned its cluster's id: those of another one are not spoken to any more. */
+/* Sets the cluster ID that this server has just learned. From now on, links to servers of other
+ * clusters are refused. */
 void peers_cluster_id(struct peers *peers, const struct uuid *id);
-/* Whether the server is connected, and of a version that knows of cluster ids. */
+/* Returns whether server `id` is connected and runs a version that supports cluster IDs. */
 bool peers_knows_cluster_ids(const struct peers *peers, raft_id id);
-/* To all that are connected. */
+/* Calls peers_send for every connected server. */
 void peers_send_all(struct peers *peers, uint8_t type, struct slice payload);
+/* A `due_ns` value that makes a frame due immediately. */
 enum { PEERS_AT_ONCE = 1 };
-/* As peers_send, but the frame may wait for others until `due_ns`. The order of frames stays. */
+/* Like peers_send, but the frame may be delayed until `due_ns` (uv_hrtime), so that it can be
+ * written together with later frames. Frames are never reordered. */
 bool peers_send_paced(struct peers *peers, raft_id to, uint8_t type, struct slice payload,
                       uint64_t due_ns);
-/* Writes what is due at `now_ns` (uv_hrtime). Returns when more will be; UINT64_MAX: nothing waits.
- */
+/* Writes the queued frames that are due at `now_ns` (uv_hrtime). Returns the time at which the next
+ * frame is due, or UINT64_MAX if none is queued. */
 uint64_t peers_flush(struct peers *peers, uint64_t now_ns);
 
-/* Before the first is dialled: how servers know each other, as for port_guard. */
+/* Sets how servers authenticate each other, as port_guard describes. Call it before the first
+ * peers_set. `trust` is borrowed until peers_free. */
 void peers_guard(struct peers *peers, const struct trust *trust);
 
 #endif

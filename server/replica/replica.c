@@ -1,4 +1,5 @@
-/* The replica's life and its turn: events into the core, updates out of it. */
+/* The replica's life cycle and its work in each event loop iteration. This file passes events to
+ * the Raft core and acts on the core's updates. */
 
 #include <assert.h>
 #include <stdarg.h>
@@ -37,15 +38,17 @@ static int64_t replica_clock_ns(clockid_t clock)
 {
     struct timespec now;
 
-    (void)clock_gettime(clock, &now); /* Cannot fail with the clocks that we ask for. */
+    (void)clock_gettime(clock, &now); /* Cannot fail for the clocks used here. */
     return (int64_t)now.tv_sec * 1000000000 + now.tv_nsec;
 }
 
-/* libuv's clock (CLOCK_MONOTONIC) stands still while the machine is suspended, and a leader that
- * wakes up would think that its lease still holds. So the time of the suspension is added. The two
- * clocks cannot be read at one moment. They are read in the order in which a delay in between makes
- * the suspension look shorter, never longer: else a voter might think that a lease which it granted
- * has run out. */
+/* Measures how long the machine has been suspended. libuv's clock (CLOCK_MONOTONIC) does not
+ * advance during a suspend, so without this correction a resumed leader would assume that its lease
+ * is still valid.
+ *
+ * The two clocks cannot be read atomically. We read them in an order that can only underestimate
+ * the suspended time. An overestimate could make a voter assume that a lease it granted has
+ * expired. */
 static void replica_note_suspend(struct replica *replica)
 {
     const int64_t boottime_ns = replica_clock_ns(CLOCK_BOOTTIME);
@@ -57,11 +60,13 @@ static void replica_note_suspend(struct replica *replica)
     }
 }
 
-/* libuv reads the clock once per pass of the loop. If the process is stopped amid a pass, requests
- * that were made after the stop are judged by a time from before it, when the lease still held. So
- * the clock is read again here. A long gap shows that the process was stopped: renewals that
- * clients sent meanwhile wait in the sockets, and no session may be ended for the time that has
- * passed. */
+/* libuv reads the clock only once per event loop iteration. If the process is paused in the middle
+ * of an iteration, the cached time would make an expired lease look valid, so this function reads
+ * the clock again.
+ *
+ * A long gap since the previous reading means that the process was paused. Renewals sent during the
+ * pause are still waiting in the sockets, so all session timers are extended by the length of the
+ * pause. */
 uint64_t replica_clock_ms(struct replica *replica)
 {
     uint64_t now_ms;
@@ -89,14 +94,14 @@ uint64_t replica_next_request(struct replica *replica)
     return ++replica->last_request;
 }
 
-/* --- waking --- */
+/* --- waking the event loop --- */
 
 static void replica_on_idle(uv_idle_t *idle)
 {
-    (void)idle; /* An active idle handle makes the loop poll without waiting. */
+    (void)idle; /* An active idle handle makes the event loop poll without blocking. */
 }
 
-/* Makes sure that a turn comes in this pass of the loop or the next. */
+/* Makes replica_turn run in this event loop iteration or the next. */
 void replica_wake(struct replica *replica)
 {
     if (!replica->stopping && !uv_is_active((uv_handle_t *)replica->loop.idle)) {
@@ -127,7 +132,7 @@ static void replica_on_durable_async(uv_async_t *async)
     }
 }
 
-/* --- the log's callbacks, on the writer's thread --- */
+/* --- callbacks on the log writer thread --- */
 
 void replica_on_durable(void *context, uint64_t sequence)
 {
@@ -175,7 +180,7 @@ bool replica_log_entry(struct replica *replica, raft_index index, struct raft_en
     return false;
 }
 
-/* --- updates of the core --- */
+/* --- updates from the Raft core --- */
 
 static void replica_send(struct replica *replica, const struct raft_message *message)
 {
@@ -183,11 +188,12 @@ static void replica_send(struct replica *replica, const struct raft_message *mes
     struct raft_message sent = *message;
 
     if (!peers_is_up(replica->peers, sent.to) || !replica_fresh_sends(replica, message)) {
-        return; /* It would be lost: do not read its entries. */
+        return; /* The message would be dropped, so do not read its entries. */
     }
     buffer_clear(out);
     if (sent.entry_count > MESSAGE_ENTRIES_MAX) {
-        sent.entry_count = MESSAGE_ENTRIES_MAX; /* The follower acknowledges what it got. */
+        /* The follower acknowledges only what it receives. */
+        sent.entry_count = MESSAGE_ENTRIES_MAX;
     }
     message_put_raft(out, &sent);
     for (size_t i = 0; i < sent.entry_count; i++) {
@@ -195,7 +201,8 @@ static void replica_send(struct replica *replica, const struct raft_message *mes
         const raft_index index = sent.prev_index + 1 + i;
 
         if (!replica_log_entry(replica, index, &entry)) {
-            /* The message counts as lost: the next heartbeat finds out what the follower lacks. */
+            /* Treat the message as lost. The next heartbeat shows which entries the follower
+             * lacks. */
             return;
         }
         message_put_entry(out, &entry);
@@ -221,7 +228,7 @@ const char *replica_server_name(const struct replica *replica, raft_id id, char 
             return out;
         }
     }
-    /* A server that has just joined has no configuration yet. */
+    /* Fall back on gossip, because a server that has just joined has no configuration yet. */
     const struct member *member = replica_member(replica, id);
 
     if (member == NULL) {
@@ -231,7 +238,8 @@ const char *replica_server_name(const struct replica *replica, raft_id id, char 
     return out;
 }
 
-/* Waiting requests hear of a new leader in the turn: this may be amid a proposal of theirs. */
+/* Defers notifying the waiting requests until replica_turn, because this function may be called
+ * while one of them is being proposed. */
 static void replica_note_leader_changed(struct replica *replica)
 {
     replica->leader_changed = true;
@@ -292,7 +300,8 @@ static void replica_leadership_changed(struct replica *replica, const struct raf
     }
 }
 
-/* Does what the core asks for; entries are made readable before the messages that carry them. */
+/* Acts on an update from the Raft core. New entries go to the log first, because the outgoing
+ * messages read their entries from there. */
 void replica_take(struct replica *replica, const struct raft_update *update)
 {
     if (update->sequence != 0) {
@@ -305,7 +314,7 @@ void replica_take(struct replica *replica, const struct raft_update *update)
                                         .truncate_from = update->truncate_from,
                                         .entries = update->entries,
                                         .entry_count = update->entry_count,
-                                        .corked = true /* until the turn */};
+                                        .corked = true /* replica_turn uncorks the log */};
         const int rc = wal_write(replica->wal, &write);
 
         if (rc != WAL_OK) {
@@ -338,7 +347,8 @@ void replica_take(struct replica *replica, const struct raft_update *update)
     }
 }
 
-/* One event through the core. `*rc` is the core's answer; on an error nothing has changed. */
+/* Passes one event to the Raft core and acts on the update. Sets `*rc` to the core's result. An
+ * event that fails changes nothing. */
 void replica_step(struct replica *replica, const struct raft_event *event, int *rc)
 {
     struct raft_update update;
@@ -352,7 +362,7 @@ void replica_step(struct replica *replica, const struct raft_event *event, int *
     }
 }
 
-/* --- the turn --- */
+/* --- work in each event loop iteration --- */
 
 static void replica_tick(struct replica *replica, uint64_t now_ms)
 {
@@ -391,15 +401,17 @@ static void replica_schedule(struct replica *replica)
     (void)uv_timer_start(replica->loop.timer, replica_on_timer, due_ms - now_ms, 0);
 }
 
-/* The gathering point: once per pass of the loop, after its I/O. */
+/* Handles all pending work as a batch. Runs once per event loop iteration, after the I/O
+ * callbacks. */
 static void replica_turn(struct replica *replica)
 {
     uint64_t now_ms;
 
     if (!uv_is_active((uv_handle_t *)replica->loop.idle) || replica->stopping) {
-        return; /* Nothing has happened. */
+        return; /* There is no pending work. */
     }
-    (void)uv_idle_stop(replica->loop.idle); /* Calls from outside during the turn start it again. */
+    /* replica_wake restarts the handle if new work arrives. */
+    (void)uv_idle_stop(replica->loop.idle);
     replica->loop.in_turn = true;
     now_ms = replica_clock_ms(replica);
     replica_tick(replica, now_ms);
@@ -407,7 +419,7 @@ static void replica_turn(struct replica *replica)
     replica_write_turn(replica);
     replica_read_turn(replica);
     replica_session_turn(replica);
-    /* Send before applying: the other servers need not wait for that. */
+    /* Send before applying, so that the other servers do not wait for the local apply. */
     replica_pace_send(replica);
     wal_uncork(replica->wal);
     replica_apply(replica);
@@ -433,7 +445,7 @@ static void replica_turn(struct replica *replica)
     replica_pace_flush(replica);
     wal_uncork(replica->wal);
     if (now_ms >= replica->apply.batch.due_ms) {
-        (void)replica_apply_flush(replica); /* A failure is logged, and tried again. */
+        (void)replica_apply_flush(replica); /* A failure is logged and retried. */
     }
     replica_hand_over_check(replica, now_ms);
     replica_schedule(replica);
@@ -536,7 +548,7 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
         replica_on_snapshot_chunk(replica, from, payload);
         break;
     default:
-        break; /* From a newer version. */
+        break; /* Ignore frame types of newer versions. */
     }
     replica_wake(replica);
 }
@@ -546,7 +558,8 @@ static void replica_on_peer_up(void *context, raft_id id)
     struct replica *replica = context;
 
     replica_space_peer_up(replica, id);
-    replica_failure_report_announce_to(replica, id); /* Before the standing that makes it count. */
+    /* Send the failure report first, because the peer status makes the receiver count it. */
+    replica_failure_report_announce_to(replica, id);
     replica_peer_status_announce_to(replica, id);
     if (id == replica->leader) {
         replica_read_recheck(replica);
@@ -568,16 +581,17 @@ static void replica_on_peer_down(void *context, raft_id id)
     replica_operator_peer_lost(replica, id);
     replica_membership_unban(replica, id);
     if (id == replica->leader) {
-        /* Requests to the leader, or its answers, may be lost. */
+        /* Requests to the leader, or its responses, may have been lost. */
         replica_note_leader_changed(replica);
     }
     if (!peers_is_up(replica->peers, id)) {
         replica_space_forget(replica, id);
-        if (replica_vitals_forget(replica, id)) { /* Once, though two connections end. */
+        /* Record the loss only once, although both the incoming and the outgoing link close. */
+        if (replica_vitals_forget(replica, id)) {
             replica_journal_peer_lost(replica, id);
         }
-        /* When a process dies, our own connection to it ends, too: losing its connection to us
-         * proves nothing by itself. */
+        /* Notify the Raft core only if our outgoing link is down. When a peer dies, that link
+         * closes too, so the loss of the incoming link alone proves nothing. */
         replica_step(replica, &event, &rc);
     }
 }
@@ -649,8 +663,8 @@ int replica_open(const struct replica_options *options, struct replica **out, st
     replica->id = peers_id(&options->self.id);
     replica->loop.boottime_ahead_ns = -replica_clock_ns(CLOCK_MONOTONIC);
     replica->loop.boottime_ahead_ns += replica_clock_ns(CLOCK_BOOTTIME);
-    /* Request numbers begin anywhere: an answer to this server's former run must fit no request of
-     * this one. */
+    /* Start request numbers at a random value, so that a late response to a previous run of this
+     * server cannot match a new request. */
     random_bytes(&replica->last_request, sizeof(replica->last_request));
     replica->entries = calloc(MESSAGE_ENTRIES_MAX, sizeof(*replica->entries));
     const bool writes_ready = replica_write_init(replica);
@@ -735,18 +749,19 @@ void replica_stop(struct replica *replica)
         return;
     }
     replica->stopping = true;
-    do { /* Callbacks may ask for more. */
+    do { /* The callbacks may submit new requests. */
         replica_write_stop(replica);
         replica_read_stop(replica);
         replica_session_stop(replica);
         replica_operator_stop(replica);
     } while (replica_write_pending(replica) || replica_read_pending(replica) ||
              replica_session_pending(replica) || !TAILQ_EMPTY(&replica->operators.requests));
-    (void)replica_apply_flush(replica); /* Failed: the next start applies the log again. */
+    /* If this fails, the next start applies the entries again. */
+    (void)replica_apply_flush(replica);
     replica_snapshot_stop(replica);
     peers_free(replica->peers);
     replica->peers = NULL;
-    wal_close(replica->wal); /* Its thread uses the async handle until here. */
+    wal_close(replica->wal); /* The log writer thread uses durable_async until this returns. */
     replica->wal = NULL;
     replica_close_handles(replica);
 }
@@ -770,7 +785,7 @@ void replica_free(struct replica *replica)
     free(replica);
 }
 
-/* --- looking in --- */
+/* --- status --- */
 
 bool replica_is_leader(const struct replica *replica)
 {

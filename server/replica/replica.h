@@ -1,9 +1,10 @@
 #ifndef SERVER_REPLICA_REPLICA_H
 #define SERVER_REPLICA_REPLICA_H
 
-/* This server's replica of the state: the Raft core, its log, its peers, and the store that the log
- * is applied to, driven by the loop. Writes go in as commands, reads wait here until the local
- * store may answer them. */
+/* This server's replica of the cluster state. It connects the Raft core, the Raft log, the links to
+ * other servers and the store to which the log is applied. Callers submit writes as encoded
+ * commands, and reads wait here until the local store is recent enough. All functions and callbacks
+ * run on the event loop. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -24,142 +25,159 @@ struct port;
 struct replica;
 struct watch_table;
 
-/* What may change while the replica runs. */
+/* Settings that can change while the replica runs. */
 struct replica_limits {
-    uint64_t snapshot_threshold;   /* entries since the last snapshot, for the next one */
-    uint32_t snapshot_interval_ms; /* between looks whether one is due */
-    uint64_t trailing_logs;        /* entries kept before a snapshot */
+    uint64_t snapshot_threshold;   /* entries that must be applied between two snapshots */
+    uint32_t snapshot_interval_ms; /* how often to check whether a snapshot is due */
+    uint64_t trailing_logs; /* entries to keep in the log although a snapshot contains them */
 };
 
-/* What is pointed to is borrowed for the replica's life. */
+/* Options for replica_open. Everything they point to must outlive the replica. */
 struct replica_options {
     uv_loop_t *loop;
-    struct link_identity self; /* its cluster_id is not looked at: the replica keeps that itself */
-    const char *bind_addr;     /* where to listen, on self.server_port */
-    const char *data_dir;      /* NULL: nothing is kept */
-    uint32_t bootstrap_expect; /* so many servers form a new cluster; 0: this one only joins */
-    uint32_t raft_multiplier;  /* of all times in Raft, at least 1 */
-    uint32_t rpc_hold_timeout_ms;      /* how long requests wait for a leader */
-    uint32_t disk_stall_timeout_ms;    /* a leader whose disk hangs hands over; 0: never */
-    uint64_t state_bytes_max;          /* of the store */
-    struct autopilot_config autopilot; /* what a new cluster begins with */
+    /* This server's identity. Its cluster_id is ignored, because the replica persists the ID
+     * itself. */
+    struct link_identity self;
+    const char *bind_addr;        /* address on which to listen, at self.server_port */
+    const char *data_dir;         /* NULL keeps everything in memory */
+    uint32_t bootstrap_expect;    /* servers needed to form a new cluster; 0 to only join one */
+    uint32_t raft_multiplier;     /* scales all Raft timeouts; at least 1 */
+    uint32_t rpc_hold_timeout_ms; /* how long requests wait for a leader */
+    /* A leader transfers leadership if its disk does not respond for this long. 0 disables the
+     * check. */
+    uint32_t disk_stall_timeout_ms;
+    uint64_t state_bytes_max;          /* size limit of the store */
+    struct autopilot_config autopilot; /* initial settings for a new cluster */
     struct replica_limits limits;
-    bool journal;              /* this server writes to the journal */
-    const struct trust *trust; /* who may use the server port (net/port.h); NULL: anybody */
+    bool journal; /* whether this server writes to the journal */
+    /* Determines who may use the server port (net/port.h). NULL allows everyone. */
+    const struct trust *trust;
     struct watch_table *watches;
-    struct metrics *metrics; /* NULL: nothing is counted */
-    /* On the loop: another server leads now, or none. May be NULL. */
+    struct metrics *metrics; /* NULL disables metrics */
+    /* Called when the leader, the term or this server's role changes. May be NULL. */
     void (*on_leader_changed)(void *context);
-    /* On the loop: another server holds other members for failed than before. May be NULL. */
+    /* Called when another server changes the list of members that it cannot reach. May be NULL. */
     void (*on_failure_report)(void *context);
     void *context;
 };
 
-/* Opens log and store in data_dir. Until replica_start the store may be read, nothing more. */
+/* Opens the Raft log and the store in data_dir. Until replica_start, the caller may only read the
+ * store. Returns 0 and sets `*out`, which the caller frees with replica_free, or returns an error
+ * code and sets `err`. */
 int replica_open(const struct replica_options *options, struct replica **out, struct errmsg *err);
-/* Listens, finds the others through `membership`, which must stay until replica_stop, and takes
- * part in the cluster. On failure the replica can only be freed. */
+/* Listens on the server port and starts to take part in the cluster. The replica finds the other
+ * servers through `membership`, which is borrowed until replica_stop. Returns 0, or an error code
+ * with `err` set. After a failure, the replica can only be freed. */
 int replica_start(struct replica *replica, struct membership *membership, struct errmsg *err);
-/* Valid until replica_free. */
+/* Returns the replica's store, which is valid until replica_free. */
 struct store *replica_store(const struct replica *replica);
-/* The server port, for other protocols on it; it closes with replica_stop. */
+/* Returns the server port, so that other protocols can be served on it. The port is valid from
+ * replica_start until replica_stop. */
 struct port *replica_port(const struct replica *replica);
-/* Zero while none is known. Valid until replica_free. */
+/* Returns the cluster ID, which is all zeros while it is unknown. The pointer is valid until
+ * replica_free. */
 const struct uuid *replica_cluster_id(const struct replica *replica);
+/* Replaces the snapshot settings with a copy of `limits`. */
 void replica_set_limits(struct replica *replica, const struct replica_limits *limits);
-/* Before an orderly stop: a leader hands leadership to another server, so that nobody has to wait
- * for an election. `done` is called once, later, on the loop: when this server does not lead, or
- * gave up after a second. */
+/* Prepares for a graceful stop. If this server is the leader, it transfers leadership so that the
+ * cluster does not have to wait for an election timeout. `done` is called once, after this function
+ * has returned, when this server is not the leader or when the transfer has not succeeded within a
+ * second. */
 void replica_hand_over(struct replica *replica, void (*done)(void *context), void *context);
-/* Stops: takes no more requests, fails those that wait, closes peers and log. The store stays
- * readable. */
+/* Fails all waiting requests with REPLICA_ESTOPPED, waits for worker threads, and closes the links
+ * and the Raft log. The store remains readable. A second call does nothing. */
 void replica_stop(struct replica *replica);
-/* replica_stop, if that was not called, and closes the store: nobody may have a transaction open.
- * NULL is accepted. */
+/* Stops the replica if necessary, closes the store and frees the replica. No store transaction may
+ * be open. Accepts NULL. */
 void replica_free(struct replica *replica);
 
-/* A member joined, failed, came back or left: dial it, and see whether a new cluster can be formed.
- */
+/* Notifies the replica that a member joined, failed, recovered or left. The replica dials any new
+ * servers and checks whether it can bootstrap a new cluster. */
 void replica_members_changed(struct replica *replica);
 
-/* --- who is alive --- */
+/* --- failure reports --- */
 
-/* This server gets no answer from these members: their node ids, 16 bytes each, ascending. Copied,
- * and told to the other servers if it is news. */
+/* Sets the list of members that this server cannot reach, and sends it to the other servers if it
+ * has changed. `ids` contains 16-byte node IDs in ascending order and is copied. */
 void replica_report_failures(struct replica *replica, struct slice ids);
-/* How many voters hold the member for failed, by their own observation, and how many there are.
- * Their names are appended to `names`, unless that is NULL. */
+/* Returns the number of voters that report `member` as unreachable, and sets `*voters` to the total
+ * number of voters. Reports from servers that have gone silent do not count. Appends the
+ * comma-separated names of the reporters to `names`, unless it is NULL. */
 size_t replica_failure_reporters(const struct replica *replica, const struct uuid *member,
                                  size_t *voters, struct buffer *names);
 
 /* --- errors --- */
 
-/* Why the replica did not do what it was asked. */
+/* Reasons why a request to the replica can fail. */
 enum replica_error {
     REPLICA_OK = 0,
-    REPLICA_ENOLEADER = -601,    /* none was found within rpc_hold_timeout */
-    REPLICA_ELOST = -602,        /* the leader changed meanwhile; the outcome is unknown */
-    REPLICA_EBUSY = -603,        /* a queue is full: nothing was done, and it may be tried again */
-    REPLICA_EUNANSWERED = -604,  /* by the leader, in time; the outcome is unknown */
-    REPLICA_EUNCOMMITTED = -605, /* in time; the outcome is unknown */
+    REPLICA_ENOLEADER = -601,    /* no leader was found within rpc_hold_timeout */
+    REPLICA_ELOST = -602,        /* the leader changed during the request; the outcome is unknown */
+    REPLICA_EBUSY = -603,        /* a queue is full; the request had no effect and can be retried */
+    REPLICA_EUNANSWERED = -604,  /* the leader did not respond in time; the outcome is unknown */
+    REPLICA_EUNCOMMITTED = -605, /* the write was not committed in time; the outcome is unknown */
     REPLICA_EMALFORMED = -606,
-    REPLICA_EUNKNOWN = -607, /* the leader has an older version, without this kind of command */
+    REPLICA_EUNKNOWN = -607, /* the leader's version does not support this kind of command */
     REPLICA_ETOOLARGE = -608,
-    REPLICA_ELOGFULL = -609,  /* no space for the log */
-    REPLICA_EDISK = -610,     /* the log's disk hangs */
-    REPLICA_EFULL = -611,     /* no space for the state */
-    REPLICA_EFULLHERE = -612, /* this server had none, so its state is not up to date */
+    REPLICA_ELOGFULL = -609,  /* there is no space for the Raft log */
+    REPLICA_EDISK = -610,     /* the disk of the Raft log is not responding */
+    REPLICA_EFULL = -611,     /* there is no space for the state */
+    REPLICA_EFULLHERE = -612, /* this server's state is out of date because it ran out of space */
     REPLICA_ESTOPPED = -613,
-    REPLICA_EREFUSED = -614, /* by a leader of another version, for a reason of its own */
+    REPLICA_EREFUSED = -614, /* the leader sent an error that this version does not recognize */
 };
-/* The text for a client. */
+/* Returns the static text that clients see for `error`. */
 const char *replica_strerror(enum replica_error error);
 
 /* --- writes --- */
 
-/* Called once, on the loop, never from inside replica_propose. `result` is filled only with
- * REPLICA_OK: the command was applied here. */
+/* Reports the outcome of a write. It is called exactly once, and never from inside replica_propose.
+ * REPLICA_OK means that this server has applied the command. Only then is `result` valid, and only
+ * during the call. */
 typedef void (*replica_propose_done)(void *context, enum replica_error error,
                                      const struct command_result *result);
 
-/* Sends an encoded command into the log, through the leader wherever it is; waits inside up to
- * rpc_hold_timeout for a leader; REPLICA_EBUSY at once when too much waits already. The command is
- * copied. The answer comes from this server's own apply. */
+/* Submits an encoded command to the Raft log, forwarding it to the leader if necessary. The command
+ * is copied. It waits up to rpc_hold_timeout for a leader, and fails with REPLICA_EBUSY if too many
+ * writes are waiting. `done` is called when this server has applied the command or the write has
+ * failed. */
 void replica_propose(struct replica *replica, struct slice command, replica_propose_done done,
                      void *context);
 
-/* The same, and what the command does is written into the journal, with a copy of the evidence.
- * This server adds its name. */
+/* Like replica_propose, but also records the command's effects in the journal, together with a copy
+ * of `evidence`. This server's name is added to the evidence unless it already names a server. */
 void replica_attest(struct replica *replica, struct slice command,
                     const struct journal_entry *evidence, replica_propose_done done, void *context);
-/* Writes a copy of the entry into the journal as soon as there is a leader; its time is now, unless
- * it has one. It is lost if the process ends before, or too many wait. */
+/* Queues a copy of `note`, to be written to the journal as soon as there is a leader. A note
+ * without a time gets the current time. The note is lost if the process exits first or if too many
+ * notes are waiting. */
 void replica_note(struct replica *replica, const struct journal_entry *note);
 
 /* --- reads --- */
 
 enum replica_consistency { REPLICA_DEFAULT, REPLICA_CONSISTENT, REPLICA_STALE };
 
-/* What a read may say of its freshness. */
+/* How up to date the local store is. */
 struct replica_freshness {
     bool known_leader;
-    /* How old the store may be: since the leader was heard, or since nothing that it said could be
-     * applied for want of space. */
+    /* Milliseconds since the last contact with the leader, or since applying began to fail for lack
+     * of space, whichever is longer. */
     uint64_t last_contact_ms;
 };
 
-/* With REPLICA_OK the local store may be read now, in this call: it is as fresh as the mode
- * promises. */
+/* Reports the outcome of a read request. With REPLICA_OK, the local store is as fresh as the
+ * consistency mode requires, and the callback may read it. */
 typedef void (*replica_read_done)(void *context, enum replica_error error,
                                   const struct replica_freshness *freshness);
 
-/* Embedded in the caller's request, so that a vanished client can withdraw it. */
+/* A pending read. The caller embeds it in its own request, so that it can cancel the read if the
+ * client disconnects. */
 struct replica_read {
     replica_read_done done;
     void *context;
-    /* The replica's. */
+    /* The remaining fields are private to the replica. */
     enum replica_consistency consistency;
-    uint64_t start_ns; /* by uv_hrtime, for the metrics */
+    uint64_t start_ns; /* uv_hrtime at the start, for metrics */
     uint64_t deadline_ms;
     uint64_t sent_ms;
     uint64_t index;
@@ -167,60 +185,70 @@ struct replica_read {
     TAILQ_ENTRY(replica_read) entry;
 };
 
-/* Calls done at once when the store may be read right away (stale; the leader within its lease),
- * else later; holds the read up to rpc_hold_timeout while no leader is known. */
+/* Calls `done` when the local store is recent enough for `consistency`. That happens before this
+ * function returns for a stale read, and usually for a default read on a leader with a valid lease.
+ * Other reads wait for up to rpc_hold_timeout and then fail, usually with REPLICA_ENOLEADER. `read`
+ * must stay valid until `done` is called or the read is cancelled. */
 void replica_read(struct replica *replica, struct replica_read *read,
                   enum replica_consistency consistency, replica_read_done done, void *context);
-/* The read is not wanted any more; done is not called. No effect on one that was answered. */
+/* Cancels a read, so that its callback is not called. Does nothing if the read has completed. */
 void replica_read_cancel(struct replica *replica, struct replica_read *read);
 
-/* For blocking queries that wake later: freshness as of now. */
+/* Fills `*out` with the current freshness of the store. Blocking queries use this when they wake
+ * up. */
 void replica_freshness(const struct replica *replica, struct replica_freshness *out);
-/* False while the store is empty because there is no space to rebuild the state: nothing may be
- * concluded from what is not in it. */
+/* Returns false while the store is empty because there is no space to rebuild the state. In that
+ * case, a record that is missing from the store may still exist in the cluster. */
 bool replica_has_state(const struct replica *replica);
 
 /* --- sessions --- */
 
-/* Restarts a session's TTL timer on the leader. `found` is false when it has
- * ended. When found, the local store is up to date enough to show the session in this call.
- * `sender` is copied, as evidence for the day when the session expires; it may be NULL. */
+/* Reports the outcome of a renewal. With REPLICA_OK, `found` says whether the session still exists.
+ * If it does, the callback can read the session from the local store. */
 typedef void (*replica_renew_done)(void *context, enum replica_error error, bool found);
+/* Restarts a session's TTL timer on the leader, and calls `done` once after this function has
+ * returned. The renewal fails with REPLICA_ENOLEADER after rpc_hold_timeout. `sender` describes the
+ * client and may be NULL. It is copied, so that the journal can name the last client that renewed
+ * the session if the session later expires. */
 void replica_session_renew(struct replica *replica, const struct uuid *id,
                            const struct journal_entry *sender, replica_renew_done done,
                            void *context);
 
-/* --- what operators ask of the leader --- */
+/* --- operator requests to the leader --- */
 
 enum replica_operation {
-    REPLICA_HEALTH = 1,     /* answer: replica_health_decode */
-    REPLICA_REMOVE_ID,      /* argument: a node id */
-    REPLICA_REMOVE_ADDRESS, /* argument: "ip:port" */
-    REPLICA_TRANSFER,       /* argument: a node id, or empty: whoever is best */
+    REPLICA_HEALTH = 1,     /* decode the result with replica_health_decode */
+    REPLICA_REMOVE_ID,      /* the argument is a node ID */
+    REPLICA_REMOVE_ADDRESS, /* the argument is "ip:port" */
+    REPLICA_TRANSFER,       /* the argument is a node ID, or empty for the best follower */
     REPLICA_OPERATION_LAST = REPLICA_TRANSFER,
 };
-/* Called once, on the loop, never from inside replica_operate. `failure` is NULL when it was done,
- * else the text for a 500. `answer` is borrowed for the call. */
+/* Reports the outcome of an operation. It is called exactly once, and never from inside
+ * replica_operate. `failure` is NULL on success, and otherwise the text for an HTTP 500 response.
+ * `failure` and `answer` are valid only during the call. */
 typedef void (*replica_operate_done)(void *context, const char *failure, struct slice answer);
-/* Has the leader do it, wherever it is; waits up to rpc_hold_timeout. The argument is copied. */
+/* Runs an operation on the leader, forwarding it if necessary. The operation fails if it has not
+ * finished within rpc_hold_timeout. `argument` is copied. */
 void replica_operate(struct replica *replica, enum replica_operation operation,
                      struct slice argument, replica_operate_done done, void *context);
-/* Before a stop for good: has the leader take this server out of the configuration, so that quorums
- * get smaller, and tells the others. `done` is called once, later, whether or not that worked. */
+/* Leaves the cluster permanently. Asks the leader to remove this server from the Raft
+ * configuration, which reduces the quorum size, and then announces the leave through gossip. `done`
+ * is called once, after this function has returned, even if the removal fails. */
 void replica_leave(struct replica *replica, void (*done)(void *context), void *context);
 
-enum { REPLICA_ADDRESS_BYTES = 96 }; /* of a server in the configuration, with its port */
-/* What the leader knows of one server. */
+enum { REPLICA_ADDRESS_BYTES = 96 }; /* buffer size for a server's address and port */
+/* The leader's view of one server. */
 struct replica_server_health {
     char id[UUID_TEXT_BYTES + 1];
     char name[128];
-    char address[REPLICA_ADDRESS_BYTES]; /* "ip:port", or a name's, of peers.json */
-    uint8_t status;                      /* enum member_status, 0: no member */
+    char address[REPLICA_ADDRESS_BYTES]; /* "ip:port"; peers.json may also give a host name */
+    uint8_t status; /* an enum member_status, or 0 if the server is not a member */
     bool leader, voter, healthy;
-    uint64_t last_contact_ms; /* UINT64_MAX: none yet */
+    uint64_t last_contact_ms; /* UINT64_MAX if there has been no contact yet */
     uint64_t last_term, last_index;
-    int64_t stable_s; /* Unix time since when it is healthy, or not */
+    int64_t stable_s; /* Unix time at which `healthy` last changed */
 };
+/* The most servers in an autopilot health report. */
 enum { REPLICA_HEALTH_MAX = 16 };
 struct replica_health {
     bool healthy;
@@ -228,61 +256,68 @@ struct replica_health {
     size_t count;
     struct replica_server_health servers[REPLICA_HEALTH_MAX];
 };
-/* False for bytes that are none. */
+/* Decodes the result of REPLICA_HEALTH into `*out`. Returns false if `bytes` is malformed. */
 bool replica_health_decode(struct slice bytes, struct replica_health *out);
 
-/* --- workers of others --- */
+/* --- support for worker threads of other modules --- */
 
-/* While a worker reads the store, or counts on the replica to be there when it is done: stopping
- * waits for it. On the loop; each hold needs its release. */
+/* Makes replica_stop wait until the matching replica_store_release. Call it on the event loop
+ * before starting a worker that reads the store or that needs the replica when it finishes. */
 void replica_store_hold(struct replica *replica);
+/* Releases one hold that replica_store_hold took. */
 void replica_store_release(struct replica *replica);
-/* The servers as of what is applied here, copied. False while that is not known: they change. */
 struct raft_configuration;
+/* Copies the Raft configuration as of the last applied entry to `*out`. Returns false if that
+ * configuration is not available, which can happen while the configuration is changing. */
 bool replica_configuration(const struct replica *replica, struct raft_configuration *out);
 
-/* --- looking in --- */
+/* --- status --- */
 
+/* Returns whether this server is in the leader role. It does not check the leader's lease. */
 bool replica_is_leader(const struct replica *replica);
-/* "ip:port" of the leader's server port into `out`, "" when none is known. */
+/* Writes the leader's server address ("ip:port") to `out`, or "" if no leader is known. */
 void replica_leader_address(const struct replica *replica, char *out, size_t out_bytes);
-/* Visits the servers of the Raft configuration; returns how many there are. */
+/* A server in the Raft configuration. */
 struct replica_peer {
     char id[UUID_TEXT_BYTES + 1];
     char name[128];
     char address[REPLICA_ADDRESS_BYTES];
     bool voter;
     bool leader;
-    bool connected; /* to this server, or it is this one */
+    bool connected; /* this server has a link to the peer, or is the peer */
 };
+/* Writes up to `out_max` servers of the current Raft configuration to `out`, and returns the number
+ * written. */
 size_t replica_peers(const struct replica *replica, struct replica_peer *out, size_t out_max);
-/* What a server tells the others of its condition, once a second. */
+/* The health data that each server sends to the others once a second. */
 struct replica_condition {
     char version[32];
     uint64_t applied_index;
-    uint64_t sync_us; /* of its log: a mean in which the last syncs count most */
+    uint64_t sync_us; /* moving average of the time to sync the Raft log */
     uint64_t state_bytes, disk_free_bytes;
     bool short_of_space, disk_stalled;
 };
 struct replica_vitals {
     struct replica_peer peer;
-    bool heard;                         /* by this server, in the last seconds */
-    struct replica_condition condition; /* zeros: it has told none */
+    bool heard; /* this server has heard from the peer in the last few seconds */
+    struct replica_condition condition; /* all zeros if the peer has not reported it */
 };
-/* As replica_peers. It asks nobody, so it works without a leader. */
+/* Like replica_peers, but adds each server's last reported condition. It uses only local data, so
+ * it works without a leader. */
 size_t replica_vitals(const struct replica *replica, struct replica_vitals *out, size_t out_max);
 struct replica_stats {
     uint64_t term, commit_index, applied_index, last_index;
-    uint64_t log_bytes;         /* of the log on disk */
-    uint64_t log_pending_bytes; /* queued for it, not yet durable */
-    uint64_t log_sync_us_max;   /* longest sync of a batch since the start */
-    bool log_full;              /* its disk */
-    const char *state;          /* "Leader", "Follower", "Candidate" */
+    uint64_t log_bytes;         /* size of the Raft log on disk */
+    uint64_t log_pending_bytes; /* bytes queued for the log that are not durable yet */
+    uint64_t log_sync_us_max;   /* longest sync of the log since startup */
+    bool log_full;              /* the log cannot grow */
+    const char *state;          /* "Leader", "Follower" or "Candidate" */
 };
+/* Fills `*out` with the current Raft statistics. Must not be called after replica_stop. */
 void replica_stats(const struct replica *replica, struct replica_stats *out);
-/* Brings what the replica counts itself into the server's metrics. */
+/* Updates the gauges that describe Raft, the log and the store. */
 void replica_metrics(struct replica *replica);
-/* The log entry that holds the configuration in force. */
+/* Returns the index of the log entry that holds the current Raft configuration. */
 uint64_t replica_peers_index(const struct replica *replica);
 
 #endif

@@ -1,8 +1,9 @@
-/* Applying committed entries, in batches.
+/* Applies committed entries to the store in batches.
  *
- * The log makes a write durable; the store's commit only shows it to readers, and costs as much as
- * twenty writes. So the transaction stays open for further batches until somebody could tell the
- * difference: the loop commits it before it reads, and at once if DNS threads need it. */
+ * The Raft log already makes a write durable. Committing the store's transaction only makes the
+ * write visible to readers, and costs as much as twenty writes. The transaction therefore stays
+ * open across batches until a reader needs the data. The event loop commits it before reading, and
+ * commits it immediately if it changes tables that the DNS threads read. */
 
 #include <assert.h>
 #include <string.h>
@@ -12,11 +13,16 @@
 #include "server/replica/replica_internal.h"
 
 enum {
-    REPLACE_REST_FACTOR = 4, /* after a failed try to replace the state: times its duration */
-    APPLY_OPEN_MS_MAX = 10,  /* for which applied writes that nobody reads stay in memory */
-    APPLY_OPEN_BYTES_MAX = 64 * 1024, /* of applied writes that stay in memory */
-    APPLY_OPEN_PAGES_MAX = 56,        /* of changed keys in memory: LMDB never frees them */
-    /* Other threads read these tables only after replica_read. */
+    /* After a failed attempt to replace the state, wait this many times the attempt's duration. */
+    REPLACE_REST_FACTOR = 4,
+    APPLY_OPEN_MS_MAX = 10, /* longest time that the store's write transaction stays open */
+    /* Bytes of applied commands at which the store's open transaction is committed. */
+    APPLY_OPEN_BYTES_MAX = 64 * 1024,
+    /* Changed key/value pages at which the open transaction is committed. LMDB never frees the
+     * memory for them. */
+    APPLY_OPEN_PAGES_MAX = 56,
+    /* Changes to these tables may stay uncommitted, because other threads read them only after
+     * replica_read, which commits the transaction. */
     APPLY_LOOP_TABLES = 1 << STORE_INDEX | 1 << STORE_KV | 1 << STORE_TOMBSTONE |
                         1 << STORE_LOCK_DELAY | 1 << STORE_SESSION | 1 << STORE_SESSION_NODE |
                         1 << STORE_SESSION_KEY | 1 << STORE_JOURNAL,
@@ -37,8 +43,9 @@ void replica_apply_unknown(raft_index index, const struct command_result *result
                   (unsigned long long)index, PROCONSUL_VERSION, result->error.text);
 }
 
-/* Applies entries up to `last` in the transaction, but none that takes long; `*reached` is the last
- * one applied. `answers`: what local clients' transactions answer. Store errors pass through. */
+/* Applies entries up to `last` in `txn`, stopping early at an entry that would take too long. Sets
+ * `*reached` to the last entry applied. The results of local clients' transactions are appended to
+ * `answers`. Returns a store error code. */
 static int replica_apply_batch(struct replica *replica, struct store_txn *txn, raft_index last,
                                struct buffer *answers, raft_index *reached)
 {
@@ -65,7 +72,9 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
 
             records += command_records(txn, command, REPLICA_TURN_RECORDS_MAX - records);
             if (records == REPLICA_TURN_RECORDS_MAX) {
-                break; /* Too much for one turn. If it is the first command, a worker applies it. */
+                /* The batch would change too many records. If this is its first command, a worker
+                 * thread applies it. */
+                break;
             }
             observer.answers = result == &ignored ? NULL : answers;
             replica_metrics_applying(replica, &run, command);
@@ -125,8 +134,8 @@ void replica_apply_succeeded(struct replica *replica)
     }
 }
 
-/* Answers the proposals at `first`..`last`. Where a proposal has another term, another leader's
- * entry has replaced it. */
+/* Completes the proposals at indexes `first` to `last`. A proposal whose term differs from the
+ * entry's term was overwritten by another leader, and fails. */
 static void replica_apply_answer(struct replica *replica, raft_index first, raft_index last)
 {
     for (raft_index index = first; index <= last && replica->writes.logged_count > 0; index++) {
@@ -135,7 +144,7 @@ static void replica_apply_answer(struct replica *replica, raft_index first, raft
     replica_write_complete(replica);
 }
 
-/* Commits the transaction, or drops it if `rc` is an error. */
+/* Commits the transaction, or aborts it if `rc` is an error. */
 static int replica_apply_end(struct replica *replica, int rc)
 {
     struct replica_applying *applying = &replica->apply.batch;
@@ -145,7 +154,7 @@ static int replica_apply_end(struct replica *replica, int rc)
         rc = store_applied_set(&applying->txn, replica->apply.term, replica->apply.index);
         rc = rc != STORE_OK ? rc : store_write_commit(&applying->txn);
     }
-    store_write_abort(&applying->txn); /* No effect after a commit. */
+    store_write_abort(&applying->txn); /* Does nothing after a commit. */
     if (rc != STORE_OK) {
         replica->apply.index = applying->index;
         replica->apply.term = applying->term;
@@ -164,7 +173,7 @@ static int replica_apply_begin(struct replica *replica, uint64_t now_ms)
     struct replica_applying *applying = &replica->apply.batch;
 
     if (applying->open) {
-        applying->open = false; /* Nobody may commit half a command. */
+        applying->open = false; /* Prevent a flush from committing a partly applied command. */
         return STORE_OK;
     }
     *applying = (struct replica_applying){.index = replica->apply.index,
@@ -173,8 +182,9 @@ static int replica_apply_begin(struct replica *replica, uint64_t now_ms)
     return store_write_begin(replica->store, &applying->txn);
 }
 
-/* Where the commit may fail for lack of space, clients are answered only after it. With -dev the
- * log keeps nothing to apply again. */
+/* Returns whether the commit can be deferred. If it might fail for lack of space, it must happen
+ * before clients get their responses. With -dev it cannot be deferred either, because the log does
+ * not keep the entries for a retry. */
 static bool replica_apply_may_stay_open(const struct replica *replica)
 {
     return !replica->space.low && !replica->apply.failed && replica->options.data_dir != NULL &&
@@ -231,7 +241,8 @@ void replica_apply(struct replica *replica)
         metrics_gauge(replica->options.metrics, METRIC_RAFT_COMMIT_NUM_LOGS,
                       (double)(reached - before));
     }
-    /* First, since an answered client's next request must not be judged by rights from before. */
+    /* Wake the watches before responding, so that a client's next request is not authorized with
+     * outdated permissions. */
     watch_table_wake(replica->options.watches, &noted);
     replica_apply_answer(replica, before + 1, reached);
     buffer_deinit(&answers);
@@ -242,7 +253,7 @@ void replica_apply(struct replica *replica)
     if (replica->options.data_dir == NULL && reached > REPLICA_TURN_APPLY_MAX) {
         char message[WAL_ERROR_BYTES_MAX];
 
-        /* With -dev nobody needs applied entries: there are no followers and no restart. */
+        /* With -dev there are no followers and no restarts, so applied entries can be dropped. */
         (void)wal_trim(replica->wal, reached - REPLICA_TURN_APPLY_MAX, message);
     }
 }

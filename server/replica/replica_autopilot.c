@@ -1,7 +1,8 @@
-/* Autopilot: what the leader sees of the other servers over time, and what follows from it: who has
- * been in order for long enough to get a vote, who is dead and may be given up. The rules are those
- * of Consul 1.8; a server counts as dead only when neither membership nor Raft hear of it, for
- * server_stabilization_time. */
+/* Autopilot tracks the health of the servers on the leader. It decides which non-voter has been
+ * healthy for long enough to be promoted, and which dead server can be removed.
+ *
+ * The rules are those of Consul 1.8. A server is removed as dead only after both gossip and Raft
+ * have had no contact with it for server_stabilization_time. */
 
 #include <assert.h>
 #include <string.h>
@@ -13,9 +14,10 @@
 
 enum { AUTOPILOT_NS_PER_MS = 1000000 };
 
-/* --- the configuration --- */
+/* --- settings --- */
 
-/* Loads the cluster's settings, or this server's own if the cluster has none yet; false then. */
+/* Loads the cluster's autopilot settings. If the cluster has none yet, uses this server's own
+ * settings and returns false. */
 static bool autopilot_load(struct replica *replica)
 {
     struct store_txn txn;
@@ -39,7 +41,7 @@ void replica_autopilot_start(struct replica *replica, struct buffer *out)
     }
 }
 
-/* --- watching --- */
+/* --- tracking health --- */
 
 static struct replica_watched *autopilot_find(struct replica *replica, raft_id id)
 {
@@ -56,7 +58,7 @@ static void autopilot_progress(const struct replica *replica, raft_id id, uint64
 {
     const bool known = raft_progress(replica->raft, id, now_ms, out);
 
-    assert(known); /* It is asked of servers of the configuration only. */
+    assert(known); /* Callers pass only servers that are in the configuration. */
     (void)known;
 }
 
@@ -99,7 +101,7 @@ static void autopilot_watch(struct replica *replica, struct replica_watched *wat
         watched->dead_ms = now_ms;
     }
     if (peer_status == NULL || !peer_status->said.fresh) {
-        /* One that has not spoken here yet has not said how its log is. */
+        /* A server counts as settled only after it has reported that it is caught up. */
         watched->settled = watched->settled || peer_status != NULL;
         watched->fresh_ms = 0;
     } else if (watched->fresh_ms == 0) {
@@ -130,7 +132,7 @@ void replica_autopilot_turn(struct replica *replica, uint64_t now_ms)
         return;
     }
     if (replica->autopilot.term != replica->term) {
-        /* What was seen in an earlier term says nothing of now. */
+        /* Discard the observations from earlier terms. */
         memset(&replica->autopilot, 0, sizeof(replica->autopilot));
         replica->autopilot.term = replica->term;
         replica->autopilot.since_ms = now_ms;
@@ -143,7 +145,7 @@ void replica_autopilot_turn(struct replica *replica, uint64_t now_ms)
     autopilot_watch_all(replica, now_ms);
 }
 
-/* --- deciding --- */
+/* --- promotion and removal --- */
 
 static const struct raft_server *autopilot_server(const struct replica *replica, raft_id id)
 {
@@ -154,7 +156,7 @@ static const struct raft_server *autopilot_server(const struct replica *replica,
             return &configuration->servers[i];
         }
     }
-    return NULL; /* It was taken out of the configuration since it was watched. */
+    return NULL; /* The server was removed since the last health check. */
 }
 
 static bool autopilot_stable(const struct replica *replica, uint64_t since_ms, uint64_t now_ms)
@@ -180,9 +182,9 @@ raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_
     return 0;
 }
 
-/* Whether a server has lost its log and come back under its old id. It has forgotten its votes, and
- * entries that it had acknowledged are missing there. It is taken out, and joins as a new server,
- * but only if the others are a quorum without it. */
+/* Returns whether to remove a server because it lost its log and came back with its old ID. Such a
+ * server has forgotten its votes and the entries that it acknowledged, so it must rejoin as a new
+ * server. It is removed only if a majority of the other voters is healthy. */
 static bool autopilot_is_wiped(const struct replica *replica, const struct replica_watched *watched,
                                bool voter, uint64_t now_ms)
 {
@@ -206,7 +208,8 @@ static bool autopilot_is_wiped(const struct replica *replica, const struct repli
     return healthy > others / 2;
 }
 
-/* Consul's canRemoveServers: a minority of the voters, and no fewer than min_quorum stay. */
+/* Returns whether the dead voters may be removed. They must be a minority, and at least min_quorum
+ * voters must remain (Consul's canRemoveServers). */
 static bool autopilot_may_give_up(const struct replica *replica)
 {
     size_t voters = 0;
@@ -249,7 +252,7 @@ raft_id replica_autopilot_removal(const struct replica *replica, uint64_t now_ms
     return 0;
 }
 
-/* --- telling --- */
+/* --- the health report --- */
 
 static void health_put_server(struct replica *replica, const struct raft_server *server,
                               struct buffer *out, uint64_t now_ms)

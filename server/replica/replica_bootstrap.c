@@ -1,10 +1,11 @@
-/* How a cluster begins, and who is dialled.
+/* Bootstraps a new cluster and decides which servers to dial.
  *
- * With bootstrap_expect N, N servers without any Raft state find each other through membership. All
- * agree on the one with the lowest node id: each publishes whom it chooses, and the chosen one,
- * once all N choose it, writes the first configuration and stands for election. The others take it
- * over as followers, so that there is one first configuration even when more than N servers are
- * started, or some see others late. A server with state never bootstraps again. */
+ * With bootstrap_expect set to N, servers without Raft state wait until gossip shows N of them.
+ * Each then chooses the server with the lowest node ID and announces that choice. Once N servers
+ * have chosen it, that server writes the first configuration and starts an election. The others
+ * receive the configuration as followers. This guarantees a single first configuration, even if
+ * more than N servers start or some discover each other late. A server that has Raft state never
+ * bootstraps again. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -13,8 +14,8 @@
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
-/* The info of a configuration's server: node id (16 bytes), size of the name (1 byte), name,
- * address. */
+/* Decodes a server's info field, and returns false if it is malformed. The field consists of the
+ * node ID (16 bytes), the length of the name (1 byte), the name and the address. */
 bool replica_server_info(const struct raft_server *server, struct replica_server_info *out)
 {
     const char *info = server->info;
@@ -47,7 +48,7 @@ void replica_server_set_info(struct raft_server *server, const struct uuid *node
 
     assert(endpoint_size < sizeof(((struct replica_server_info *)NULL)->address));
     if (name_size > RAFT_SERVER_INFO_BYTES_MAX - UUID_BYTES - 1 - endpoint_size) {
-        /* For display only. */
+        /* The name is only displayed, so it can be truncated. */
         name_size = RAFT_SERVER_INFO_BYTES_MAX - UUID_BYTES - 1 - endpoint_size;
     }
     memcpy(server->info, node_id->bytes, UUID_BYTES);
@@ -90,7 +91,7 @@ static void bootstrap_write(struct replica *replica, const struct raft_configura
     }
     log_write(LOG_INFO, REPLICA_LOG, "bootstrapping the cluster: servers=%zu",
               configuration->count);
-    replica_fresh_end(replica); /* In a new cluster this server cannot have forgotten a vote. */
+    replica_fresh_end(replica); /* A new cluster has no earlier votes to forget. */
     replica_take(replica, &update);
     membership_bootstrapped(replica->membership);
 }
@@ -107,9 +108,10 @@ static void bootstrap_alone(struct replica *replica)
     bootstrap_write(replica, &configuration);
 }
 
-/* Collects the servers that may form the cluster: the first RAFT_SERVERS_MAX by node id. False if
- * one that has state is there: then there is a cluster already, which this server must be added to.
- */
+/* Collects the servers that may form the cluster, which are the RAFT_SERVERS_MAX live servers with
+ * the lowest node IDs. Returns false if a server expects a different number of servers, or if a
+ * server already has state. In the latter case a cluster exists, and its leader must add this
+ * server. */
 static bool bootstrap_candidates(struct replica *replica, uint32_t expect,
                                  const struct member *out[RAFT_SERVERS_MAX], size_t *count)
 {
@@ -164,14 +166,15 @@ static void bootstrap_expected(struct replica *replica, uint32_t expect)
     struct raft_configuration configuration;
     size_t count;
 
-    /* Update the clock: it tells how old the others' choices are. */
+    /* Refresh the clock, because it determines whether the other servers' choices are recent. */
     (void)replica_clock_ms(replica);
     if (!bootstrap_candidates(replica, expect, candidates, &count) || count < expect) {
         return;
     }
     const raft_id first = peers_id(&candidates[0]->id);
 
-    replica_fresh_chose(replica, first); /* On disk first: the others will count on it. */
+    /* Persist the choice before announcing it, because the other servers rely on it. */
+    replica_fresh_chose(replica, first);
     replica_choose(replica, first);
     if (!candidates[0]->self || expect > RAFT_SERVERS_MAX) {
         return;
@@ -182,7 +185,7 @@ static void bootstrap_expected(struct replica *replica, uint32_t expect)
         char endpoint[96];
 
         if (!bootstrap_is_chosen_by(replica, member)) {
-            return; /* It has not seen all yet, or may have chosen another one meanwhile. */
+            return; /* That member has not seen all servers yet, or has chosen another one. */
         }
         link_endpoint(endpoint, sizeof(endpoint), member->address, member->server_port);
         (void)replica_configuration_add(&configuration, &member->id, member->name, endpoint);
@@ -207,7 +210,8 @@ void replica_bootstrap_consider(struct replica *replica)
     }
 }
 
-/* Whether to dial a server: it is in the configuration, or may be added. */
+/* Returns whether to dial a server, which is the case if it is in the configuration or is a live
+ * member that may be added. */
 static bool bootstrap_is_wanted(const struct replica *replica, const struct uuid *node_id)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -222,7 +226,7 @@ static bool bootstrap_is_wanted(const struct replica *replica, const struct uuid
     return member != NULL && member->status == MEMBER_ALIVE;
 }
 
-/* Drops the links to servers that were taken out, or that left. */
+/* Closes the links to servers that are neither in the configuration nor live members. */
 void replica_bootstrap_forget(struct replica *replica)
 {
     raft_id dialled[PEERS_MAX];
@@ -243,7 +247,7 @@ void replica_bootstrap_forget(struct replica *replica)
     }
 }
 
-/* Dials the servers of the configuration, and members that are about to become some. */
+/* Dials the servers in the configuration and the live server members that may be added to it. */
 void replica_bootstrap_dial(struct replica *replica)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -256,7 +260,8 @@ void replica_bootstrap_dial(struct replica *replica)
 
         if (server->id == replica->id || !replica_server_info(server, &info) ||
             membership_find(membership, &info.node_id) != NULL) {
-            continue; /* A member's present address is better than the configuration's. */
+            /* The next loop dials members at their gossip address, which is more recent. */
+            continue;
         }
         if (peers_set(replica->peers, server->id, info.address, &err) != 0) {
             log_write(LOG_ERROR, REPLICA_LOG, "cannot dial server: name=%s error=\"%s\"", info.name,

@@ -1,8 +1,12 @@
-/* The cluster's id. A leader whose cluster has none puts one into the log, as soon as it is
- * connected to all servers of the configuration and none of them is of a version that would stop at
- * that entry. Each server that has applied the entry keeps the id in a file, too: the state may be
- * lost with the machine, and without a leader nobody knows which entries of the log are committed.
- * An applied entry never changes, so the file is never wrong. */
+/* Assigns and persists the cluster ID.
+ *
+ * If the cluster has no ID, the leader appends one to the log. It waits until it is connected to
+ * all servers in the configuration and knows that they support the entry, because an older version
+ * would exit on it.
+ *
+ * Each server that has applied the entry also saves the ID in a file. The store can be lost when
+ * the machine crashes, and without a leader the server cannot tell which log entries are committed.
+ * An applied entry never changes, so the file is never out of date. */
 
 #include <errno.h>
 #include <fcntl.h>
@@ -16,16 +20,18 @@
 #include "server/replica/replica_internal.h"
 #include "server/state/cluster_id.h"
 
+/* Longest path of the cluster-id file. */
 enum { CLUSTER_PATH_BYTES_MAX = 4096 };
 
-/* --- the file --- */
+/* --- the cluster-id file --- */
 
 static void cluster_path(const struct replica *replica, char *out)
 {
     (void)snprintf(out, CLUSTER_PATH_BYTES_MAX, "%s/raft/cluster-id", replica->options.data_dir);
 }
 
-/* `*out` is zero if there is no file, or a crash cut it short: then the state has the id. */
+/* Reads the ID from the file. Sets `*out` to zero if the file is missing or was truncated by a
+ * crash, in which case the ID is read from the store later. */
 static int cluster_read(const struct replica *replica, struct uuid *out, struct errmsg *err)
 {
     char path[CLUSTER_PATH_BYTES_MAX];
@@ -40,7 +46,7 @@ static int cluster_read(const struct replica *replica, struct uuid *out, struct 
         return errno == ENOENT ? 0 : errmsg_set_errno(err, STORE_EIO, "cannot open %.300s", path);
     }
     size = read(fd, text, sizeof(text));
-    (void)close(fd); /* Only read from. */
+    (void)close(fd); /* The file was only read. */
     if (size < 0) {
         return errmsg_set_errno(err, STORE_EIO, "cannot read %.300s", path);
     }
@@ -64,14 +70,14 @@ static void cluster_write(const struct replica *replica, const char *id)
     (void)snprintf(dir, sizeof(dir), "%s/raft", replica->options.data_dir);
     if ((errno = file_write_synced(path, slice_from(id, UUID_TEXT_BYTES))) != 0 ||
         (errno = file_sync_directory(dir)) != 0) {
-        /* It is in the state as well: the next start tries again. */
+        /* The ID is also in the store, so the next start writes the file again. */
         log_write(LOG_WARN, REPLICA_LOG, "cannot write %s: %s", path, strerror(errno));
     }
 }
 
-/* --- learning it --- */
+/* --- learning the ID --- */
 
-/* Takes it from the state, if it is there. */
+/* Reads the ID from the store and saves it in the file. Returns false if the store has no ID. */
 static bool cluster_learn(struct replica *replica)
 {
     char text[UUID_TEXT_BYTES + 1];
@@ -79,7 +85,7 @@ static bool cluster_learn(struct replica *replica)
     int rc = store_read_begin(replica->store, &txn);
 
     if (rc != STORE_OK) {
-        return false; /* The next turn tries again. */
+        return false; /* The next sweep tries again. */
     }
     rc = cluster_id_get(&txn, &replica->cluster.id);
     store_read_end(&txn);
@@ -105,7 +111,7 @@ int replica_cluster_open(struct replica *replica, struct errmsg *err)
     return rc;
 }
 
-/* --- giving it one --- */
+/* --- assigning an ID --- */
 
 static bool cluster_is_ready(const struct replica *replica)
 {
@@ -136,9 +142,9 @@ static void cluster_on_proposed(void *context, enum replica_error error,
 {
     struct replica *replica = context;
 
-    (void)result; /* If two ids were proposed, the first one counts. */
+    (void)result; /* If two IDs were proposed, the first one wins. */
     if (error != REPLICA_OK) {
-        replica->cluster.term = 0; /* The next turn of a leader tries again. */
+        replica->cluster.term = 0; /* Allow the leader to propose an ID again. */
     }
 }
 

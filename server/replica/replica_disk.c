@@ -1,7 +1,8 @@
-/* The disk beneath the log: how long its syncs take, and what a leader does whose disk has stopped
- * answering. Such a leader still hears its followers, keeps its lease, and can commit with their
- * logs alone. But if one of three servers is down as well, nothing is committed for as long as the
- * disk hangs (hashicorp/consul#22064). So it hands leadership over. */
+/* Monitors the disk that holds the Raft log, and transfers leadership if the disk stops responding.
+ *
+ * A leader with a hung disk still hears from its followers, keeps its lease, and can commit using
+ * their logs alone. But if one of three servers is also down, nothing is committed until the disk
+ * recovers (hashicorp/consul#22064). */
 
 #include <inttypes.h>
 #include <string.h>
@@ -12,7 +13,7 @@
 
 static_assert(REPLICA_SLOW_SYNC_MS >= 10, "what is said to be slow is slow on any disk");
 
-/* On the writer's thread, which alone uses `slow`. */
+/* Runs on the log writer thread, which is the only user of disk.slow. */
 void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size_t bytes)
 {
     struct replica *replica = context;
@@ -48,7 +49,7 @@ void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size
     slow->sum_us = 0;
 }
 
-/* Asks the best follower to take over, and again if none has done so. */
+/* Starts a leadership transfer, at most once per election timeout. */
 static void disk_hand_over(struct replica *replica, uint64_t now_ms)
 {
     struct replica_disk *disk = &replica->disk;
@@ -64,8 +65,8 @@ static void disk_hand_over(struct replica *replica, uint64_t now_ms)
             : "no other server can take over leadership now; writes are waiting for the disk");
 }
 
-/* After a pause of the whole process each write in the queue looks old. So a stall counts only once
- * two sweeps in a row have seen it. */
+/* Checks for a stalled disk. After a pause of the whole process every queued write looks overdue,
+ * so a stall counts only when two consecutive sweeps see it. */
 void replica_disk_turn(struct replica *replica, uint64_t now_ms)
 {
     struct replica_disk *disk = &replica->disk;

@@ -1,5 +1,6 @@
-/* The texts of the replica's errors. They are Consul's where it has the same one: clients compare
- * them. */
+/* The texts of the replica's errors. Where Consul has the same error, the text is Consul's, because
+ * clients compare it. A follower also recognizes the leader's refusals by their text
+ * (replica_error_from), so those texts must stay the same across versions. */
 
 #include <string.h>
 

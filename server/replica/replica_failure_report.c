@@ -1,7 +1,10 @@
-/* Who is dead is a verdict of the servers, not one's rumour: each tells the others which members it
- * holds for failed by its own observation, and the leader counts. A server tells it when that has
- * changed, to whoever connects, and every REPLICA_FAILURE_REPORT_MS, since a message may be lost.
- * The word of a server that has gone silent itself does not count. */
+/* Exchanges failure reports between servers, so that no single server decides that a member has
+ * failed.
+ *
+ * Each server reports the members that it cannot reach itself, and the leader counts the reports. A
+ * server sends its report when the report changes and when a peer connects. It also repeats the
+ * report every REPLICA_FAILURE_REPORT_MS, because messages can be lost. A report from a server that
+ * has gone silent does not count. */
 
 #include <string.h>
 
@@ -46,7 +49,7 @@ void replica_report_failures(struct replica *replica, struct slice ids)
     }
     replica->failure_reports.sent_ms = replica_now_ms(replica);
     peers_send_all(replica->peers, MESSAGE_FAILURE_REPORT, ids);
-    replica_wake(replica); /* The turn writes it to the peers at its end. */
+    replica_wake(replica); /* replica_turn flushes the queued frames. */
 }
 
 void replica_failure_report_turn(struct replica *replica, uint64_t now_ms)
@@ -64,7 +67,7 @@ void replica_failure_report_announce_to(struct replica *replica, raft_id id)
                      buffer_slice(&replica->failure_reports.failed_ids));
 }
 
-/* --- others --- */
+/* --- reports from other servers --- */
 
 static bool failure_report_is_server(const struct replica *replica, raft_id id)
 {
@@ -78,8 +81,9 @@ static bool failure_report_is_server(const struct replica *replica, raft_id id)
     return false;
 }
 
-/* Where the server's word is kept. A new one gets the slot of one that is not in the configuration:
- * it may be there itself in a moment. NULL: all slots are taken by such as are. */
+/* Returns the slot for the report of server `id`. A new reporter takes a slot that no server in the
+ * configuration uses. It need not be in the configuration itself, because it may be about to be
+ * added. Returns NULL if servers in the configuration use all slots. */
 static struct replica_reporter *failure_report_slot(struct replica *replica, raft_id id)
 {
     struct replica_reporter *slot = NULL;

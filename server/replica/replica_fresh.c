@@ -1,17 +1,17 @@
-/* A server whose log began empty must not vote before it has caught up. It may have lost its log
- * and come back under its old id: then it has forgotten whom it voted for and which entries it
- * acknowledged, and others may have counted on both.
+/* Prevents a server that started with an empty log from voting until it has caught up.
  *
- * So it hears, acknowledges and applies, but neither grants votes nor asks for them, until it has
- * an entry of the present leader's term that is committed, and all that was committed when it
- * first heard that leader: whatever it can ever have acknowledged is among that. A file in
- * data_dir remembers this across restarts.
+ * The server may have lost its log and restarted with its old ID. It has then forgotten its votes
+ * and the entries that it acknowledged, and other servers may have relied on both. It therefore
+ * receives, acknowledges and applies entries, but neither grants nor requests votes. It has caught
+ * up when it holds a committed entry of the current leader's term and everything that was committed
+ * when it first heard from that leader. That includes every committed entry that it could have
+ * acknowledged before. The file data_dir/catching-up preserves this state across restarts.
  *
- * There is one exception: the vote on the first configuration of a new cluster, for a server that
- * this one has itself chosen to make it (replica_bootstrap.c). A server chooses only while no
- * member has state, so one that lost its log never does. The file remembers the choice, too: the
- * server may be started again between the choice and the vote, or between the vote and the first
- * entry. */
+ * The one exception is the first election of a new cluster. A server may vote for a candidate that
+ * it chose to bootstrap the cluster (replica_bootstrap.c). It makes such a choice only while no
+ * member has state, so a server that lost its log never makes one. The file also records the
+ * choice, because the server may restart between the choice and the vote, or between the vote and
+ * the first entry. */
 
 #include <assert.h>
 #include <errno.h>
@@ -26,15 +26,18 @@
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
+/* Longest path of the catching-up file. */
 enum { FRESH_PATH_BYTES_MAX = 4096 };
 
 static const char fresh_text[] =
     "This server has not caught up with its cluster yet, and does not vote. Do not remove.\n";
 
-/* It has given one whom it chose its vote: with the first entry it is no longer fresh. */
+/* This line records that the server voted for a server that it chose. The catch-up phase then ends
+ * with the first log entry. */
 static const char fresh_voted_text[] = "voted\n";
 
 enum {
+    /* Largest size of the catching-up file. */
     FRESH_FILE_BYTES_MAX = sizeof(fresh_text) + FRESH_CHOSEN_MAX * 17 + sizeof(fresh_voted_text)
 };
 
@@ -63,8 +66,8 @@ static int fresh_write(const struct replica *replica, const char *path, struct e
     return 0;
 }
 
-/* Reads whom this server chose before it was started again. A line that cannot be read is no
- * choice. */
+/* Reads the choices and the vote that this server recorded before it restarted. Lines that cannot
+ * be parsed are ignored. */
 static void fresh_read(struct replica *replica, const char *path)
 {
     FILE *file = fopen(path, "re");
@@ -80,7 +83,7 @@ static void fresh_read(struct replica *replica, const char *path)
         replica->fresh.voted = replica->fresh.voted || strcmp(line, fresh_voted_text) == 0;
     }
     if (file != NULL) {
-        (void)fclose(file); /* Only read from. */
+        (void)fclose(file); /* The file was only read. */
     }
 }
 
@@ -93,7 +96,7 @@ static void fresh_remove(const struct replica *replica)
     }
     fresh_path(replica, path);
     if (unlink(path) != 0 && errno != ENOENT) {
-        /* It will catch up once more after the next start: no harm. */
+        /* This is harmless: the server just catches up again after its next start. */
         log_write(LOG_WARN, REPLICA_LOG, "cannot remove %s: %s", path, strerror(errno));
     }
 }
@@ -103,7 +106,7 @@ int replica_fresh_open(struct replica *replica, const struct raft_state *state, 
     char path[FRESH_PATH_BYTES_MAX];
 
     if (replica->options.data_dir == NULL) {
-        return 0; /* In memory: a cluster of its own. */
+        return 0; /* An in-memory server always forms its own cluster. */
     }
     fresh_path(replica, path);
     if (access(path, F_OK) == 0) {
@@ -117,7 +120,8 @@ int replica_fresh_open(struct replica *replica, const struct raft_state *state, 
         if (!replica->fresh.voted) {
             return 0;
         }
-        /* The vote was lost with the restart: the server that was chosen asks again. */
+        /* The server restarted before it received an entry. The chosen server will request the vote
+         * again. */
         replica->fresh.voted = false;
         return fresh_write(replica, path, err);
     }
@@ -170,7 +174,7 @@ void replica_fresh_chose(struct replica *replica, raft_id id)
         return;
     }
     if (replica->fresh.chosen_count == FRESH_CHOSEN_MAX) {
-        /* The last one chosen has not made a cluster either: forget it. */
+        /* The list is full. Drop the most recent choice, which did not form a cluster either. */
         replica->fresh.chosen_count--;
     }
     replica->fresh.chosen[replica->fresh.chosen_count++] = id;
@@ -180,15 +184,17 @@ void replica_fresh_chose(struct replica *replica, raft_id id)
     }
 }
 
-/* Whether a server that was chosen asks for a vote on the first configuration. */
+/* Returns whether `message` is a vote request for the first election from a server that we
+ * chose. */
 static bool fresh_is_beginning(const struct replica *replica, const struct raft_message *message)
 {
     return raft_last_index(replica->raft) == 0 && message->last_index == 1 &&
            fresh_has_chosen(replica, message->from);
 }
 
-/* Counts the vote as given. The file stays until there is an entry: were most servers started again
- * before that, none of them could vote, and no leader could be elected any more. */
+/* Records the vote in the first election. The file stays until the log has an entry. Otherwise, if
+ * a majority of the servers restarted before then, they would forget their choices, none of them
+ * could vote, and no leader could ever be elected. */
 static void fresh_vote(struct replica *replica)
 {
     char path[FRESH_PATH_BYTES_MAX];

@@ -1,4 +1,4 @@
-/* Handing leadership over: to which server, and before an orderly stop. */
+/* Chooses the target of a leadership transfer, and transfers leadership before a graceful stop. */
 
 #include <assert.h>
 
@@ -54,7 +54,7 @@ void replica_hand_over(struct replica *replica, void (*done)(void *context), voi
     if (replica->role == RAFT_LEADER && replica_transfer(replica, true) == RAFT_OK) {
         replica->hand_over.started = true;
         replica->hand_over.deadline_ms += REPLICA_HAND_OVER_MS;
-    } /* Else there is nobody to hand over to. */
+    } /* Otherwise there is no transfer to wait for. */
     replica_wake(replica);
 }
 
@@ -66,8 +66,8 @@ void replica_hand_over_check(struct replica *replica, uint64_t now_ms)
         return;
     }
     if (replica->hand_over.started && replica->role != RAFT_LEADER && replica->leader != 0) {
-        /* The other servers ask this one until they hear of the new leader. Go on answering for a
-         * moment, and tell them whom to ask. */
+        /* The other servers keep sending requests here until they learn of the new leader. Stay up
+         * briefly to redirect them. */
         replica->hand_over.started = false;
         replica->hand_over.deadline_ms = now_ms + REPLICA_LINGER_MS;
     }

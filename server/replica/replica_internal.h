@@ -1,10 +1,13 @@
 #ifndef SERVER_REPLICA_REPLICA_INTERNAL_H
 #define SERVER_REPLICA_REPLICA_INTERNAL_H
 
-/* What the replica's files share. The replica works in turns: whatever arrives in one pass of the
- * loop (messages, proposals, reads, durable writes) is recorded or stepped through the core, and
- * one gathering point at the end of the pass (replica_turn) proposes, applies, answers and writes
- * to the peers. */
+/* State and functions that the replica's source files share.
+ *
+ * During an event loop iteration, the replica records incoming messages, proposals, reads and
+ * completed disk writes, or passes them to the Raft core. At the end of the iteration, replica_turn
+ * handles them as a batch: it proposes commands, applies entries, responds to clients and writes to
+ * the peers. The "sweep" is the part of replica_turn that runs only every REPLICA_SWEEP_MS, for
+ * timeouts and periodic work. */
 
 #include <assert.h>
 #include <stdatomic.h>
@@ -25,66 +28,95 @@
 #define REPLICA_LOG "agent.server.raft"
 
 enum {
-    REPLICA_ELECTION_MS = 1000, /* times raft_multiplier, as in Consul */
-    /* Short, because a voter that has lost its leader must wait for the lease to run out before it
-     * helps to elect another one (raft_options.lease_guard_ms). */
+    REPLICA_ELECTION_MS = 1000, /* election timeout; multiplied by raft_multiplier, as in Consul */
+    /* The heartbeat interval and the lease are short, because a voter that has lost its leader must
+     * wait for the lease to expire before it votes for a new one (raft_options.lease_guard_ms). */
     REPLICA_HEARTBEAT_MS = 50,
     REPLICA_LEASE_MS = 100,
-    REPLICA_LOST_SPREAD_MS = 25, /* followers that lose the leader do not all stand at once */
-    REPLICA_LINGER_MS = 200,     /* a leader that handed over goes on telling whom to ask */
-    REPLICA_HAND_OVER_MS = 1000, /* a leader that stops waits for the next one */
+    /* Followers that lose the leader spread their elections over this time. */
+    REPLICA_LOST_SPREAD_MS = 25,
+    /* After a leadership transfer, the old leader keeps redirecting requests for this long. */
+    REPLICA_LINGER_MS = 200,
+    REPLICA_HAND_OVER_MS = 1000, /* how long a stopping leader waits for its successor */
     REPLICA_LOG_CACHE_BYTES = 2 * 1024 * 1024, /* recent entries kept in memory for followers */
+    /* Target size of the entries in one append request. */
     REPLICA_APPEND_BYTES_MAX = 128 * 1024,
-    REPLICA_INFLIGHT_MAX = 64, /* append requests on their way to one follower */
+    REPLICA_INFLIGHT_MAX = 64, /* most unacknowledged append requests to one follower */
+    /* Most uncommitted entries in the leader's log before new writes must wait. */
     REPLICA_UNCOMMITTED_MAX = 64 * 1024,
+    /* Largest encoded write command. */
     REPLICA_COMMAND_BYTES_MAX = 32 * 1024 * 1024,
-    REPLICA_TURN_COMMANDS_MAX = 2048, /* proposed in one turn */
+    REPLICA_TURN_COMMANDS_MAX = 2048, /* most commands proposed in one event loop iteration */
+    /* Bytes of commands after which no more are proposed in one event loop iteration. */
     REPLICA_TURN_COMMAND_BYTES_MAX = 4 * 1024 * 1024,
-    REPLICA_TURN_APPLY_MAX = 2048, /* entries applied in one turn */
+    REPLICA_TURN_APPLY_MAX = 2048, /* most entries applied in one event loop iteration */
+    /* Bytes of entries and results after which no more are applied in one event loop iteration. */
     REPLICA_TURN_APPLY_BYTES_MAX = 8 * 1024 * 1024,
-    REPLICA_TURN_RECORDS_MAX = 4096, /* touched in one turn; a command with more: a worker's */
-    REPLICA_QUEUE_BYTES_MAX = 64 * 1024 * 1024,    /* writes waiting for a leader, in total */
-    REPLICA_REMOTE_BYTES_MAX = 48 * 1024 * 1024,   /* forwarded commands waiting for the turn */
-    REPLICA_PENDING_BYTES_MAX = 128 * 1024 * 1024, /* in the log, waiting for a slow disk */
-    REPLICA_BATCH_MAX = 3 + MESSAGE_COMMANDS_MAX,  /* a leader's start, and a forwarded batch */
-    REPLICA_COMMIT_MS = 30 * 1000,          /* a write in a leader's log, waiting to be committed */
-    REPLICA_RESEND_MS = 1000,               /* an unanswered read is sent to the leader again */
-    REPLICA_SWEEP_MS = 100,                 /* granularity of these limits */
-    REPLICA_STALL_RETRY_MS = 1000,          /* between tries to apply while that fails */
-    REPLICA_PEER_STATUS_ANNOUNCE_MS = 1000, /* replica_peer_status.c: between two announcements */
-    REPLICA_PEER_STATUS_MS = 5 * 1000,      /* how long an announcement counts */
-    REPLICA_FAILURE_REPORT_MS = 10 * 1000, /* replica_failure_report.c: between two announcements */
-    REPLICA_CHOICE_MS = 10 * 1000,         /* between giving up a choice and the next one */
-    REPLICA_SPACE_ANNOUNCE_MS = 1000,      /* between two announcements of the space here */
-    REPLICA_WAKE_MS = 500,                 /* longest time between two looks at the clock */
-    REPLICA_PAUSE_MS = 1000,               /* after such a gap the process had been stopped */
-    REPLICA_REAP_MS = 30 * 1000,           /* tombstones: granularity and life, as in Consul */
+    /* Most records changed in one event loop iteration. A worker thread applies larger commands. */
+    REPLICA_TURN_RECORDS_MAX = 4096,
+    /* Total size of the writes that may wait to be proposed or forwarded to the leader. */
+    REPLICA_QUEUE_BYTES_MAX = 64 * 1024 * 1024,
+    /* Total size of the forwarded commands that may wait on the leader. */
+    REPLICA_REMOTE_BYTES_MAX = 48 * 1024 * 1024,
+    /* The leader stops proposing while more than this many bytes wait to be written to disk. */
+    REPLICA_PENDING_BYTES_MAX = 128 * 1024 * 1024,
+    /* Most entries in one proposal: three commands that start a term, and one forwarded batch. */
+    REPLICA_BATCH_MAX = 3 + MESSAGE_COMMANDS_MAX,
+    REPLICA_COMMIT_MS = 30 * 1000, /* how long a write may wait to be committed */
+    /* how long to wait for the leader before resending a read or renewal */
+    REPLICA_RESEND_MS = 1000,
+    REPLICA_SWEEP_MS = 100,                 /* how often these timeouts are checked */
+    REPLICA_STALL_RETRY_MS = 1000,          /* delay before retrying when applying fails */
+    REPLICA_PEER_STATUS_ANNOUNCE_MS = 1000, /* interval between peer status broadcasts */
+    REPLICA_PEER_STATUS_MS = 5 * 1000,      /* how long a received peer status stays valid */
+    REPLICA_FAILURE_REPORT_MS = 10 * 1000,  /* interval between failure report broadcasts */
+    /* Delay between withdrawing the choice of a bootstrap server and making a new choice. */
+    REPLICA_CHOICE_MS = 10 * 1000,
+    REPLICA_SPACE_ANNOUNCE_MS = 1000, /* interval between disk space broadcasts */
+    REPLICA_WAKE_MS = 500,            /* longest time between two readings of the clock */
+    REPLICA_PAUSE_MS = 1000, /* a longer gap between clock readings means the process was paused */
+    /* Tombstones are reaped at this interval and live for REPLICA_TOMBSTONE_MS, as in Consul. */
+    REPLICA_REAP_MS = 30 * 1000,
     REPLICA_TOMBSTONE_MS = 15 * 60 * 1000,
     REPLICA_REAP_MARKS = REPLICA_TOMBSTONE_MS / REPLICA_REAP_MS + 1,
-    REPLICA_STATE_RESERVE_BYTES =
-        32 * 1024 * 1024, /* kept free in the store's file, for writes that free space */
-    REPLICA_DISK_RESERVE_BYTES = 64 * 1024 * 1024, /* and on its disk */
-    REPLICA_UNCHECKED_BYTES = 4 * 1024 * 1024, /* written before the free space is measured again */
+    /* Space reserved in the store for writes that free space, such as deletes. */
+    REPLICA_STATE_RESERVE_BYTES = 32 * 1024 * 1024,
+    /* Space reserved on the store's disk for writes that free space. */
+    REPLICA_DISK_RESERVE_BYTES = 64 * 1024 * 1024,
+    /* The free space is measured again after this many bytes have been written. */
+    REPLICA_UNCHECKED_BYTES = 4 * 1024 * 1024,
     REPLICA_BUCKETS = 1024,
-    REPLICA_SNAPSHOT_CHUNK_BYTES = 256 * 1024, /* of a snapshot on its way, one at a time */
-    REPLICA_SNAPSHOT_ASK_MS = 2000,      /* an unanswered question for a chunk is asked again */
-    REPLICA_SNAPSHOT_RETRY_MS = 5000,    /* after one could not be received */
-    REPLICA_SNAPSHOT_LOG_MS = 60 * 1000, /* between two log lines about that */
-    REPLICA_SNAPSHOT_PER_LOG = 4, /* a snapshot is at most so many times the log that it ends */
-    REPLICA_EXPIRIES_MAX = 256,   /* session ends under way: other writes queue behind them */
+    /* A snapshot is transferred in chunks of this size, one at a time. */
+    REPLICA_SNAPSHOT_CHUNK_BYTES = 256 * 1024,
+    REPLICA_SNAPSHOT_ASK_MS = 2000,   /* how long to wait for a chunk before requesting it again */
+    REPLICA_SNAPSHOT_RETRY_MS = 5000, /* delay before retrying a failed snapshot fetch */
+    REPLICA_SNAPSHOT_LOG_MS = 60 * 1000, /* shortest interval between logged fetch failures */
+    /* A new snapshot is taken only if the previous one is at most this many times as large as the
+     * log. */
+    REPLICA_SNAPSHOT_PER_LOG = 4,
+    /* Most session expirations in progress at once. Other writes queue behind them. */
+    REPLICA_EXPIRIES_MAX = 256,
+    /* Most read requests that may wait for the Raft core at once. */
     REPLICA_TOKENS_MAX = 4096,
-    REPLICA_OPERATE_BYTES_MAX = 1024,    /* of what an operator names */
-    REPLICA_REQUESTS_MAX = 256,          /* of operators, at one time */
-    REPLICA_AUTOPILOT_MS = 500,          /* between looks at the servers' health */
-    REPLICA_DEAD_MS = 5 * 1000,          /* without a word over any link: a server may be dead */
-    REPLICA_WIPED_MS = 10 * 1000,        /* a voter that is fresh for so long has lost its log */
-    REPLICA_SLOW_SYNCS = 64,             /* syncs of the log, whose mean is judged */
-    REPLICA_SLOW_SYNC_MS = 50,           /* a mean that is worth a warning */
-    FRESH_CHOSEN_MAX = 8,                /* servers that this one has chosen, one after the other */
-    REPLICA_BAN_MS = 60 * 1000,          /* a server that an operator took out is not added again */
-    REPLICA_OUTAGE_MS = 3000,            /* without a leader: more than an election */
-    REPLICA_NOTES_BYTES_MAX = 32 * 1024, /* of entries for the journal that wait for a leader */
-    REPLICA_SENDER_LOCKS_MAX = 300,      /* lock writes in 10 s: then the journal mutes a sender */
+    REPLICA_OPERATE_BYTES_MAX = 1024, /* longest argument of an operator request */
+    /* The leader refuses forwarded operator requests while this many are in progress. */
+    REPLICA_REQUESTS_MAX = 256,
+    REPLICA_AUTOPILOT_MS = 500, /* interval between autopilot's health checks */
+    /* A server may be considered dead after it has been silent for this long. */
+    REPLICA_DEAD_MS = 5 * 1000,
+    /* A voter that is still catching up after this long is assumed to have lost its log. */
+    REPLICA_WIPED_MS = 10 * 1000,
+    REPLICA_SLOW_SYNCS = 64,   /* number of log syncs averaged to detect a slow disk */
+    REPLICA_SLOW_SYNC_MS = 50, /* average sync time at which a warning is logged */
+    FRESH_CHOSEN_MAX = 8,      /* most bootstrap choices that a server remembers */
+    /* A server that an operator removed is not added again for this long. */
+    REPLICA_BAN_MS = 60 * 1000,
+    /* Being without a leader for this long counts as an outage and not just an election. */
+    REPLICA_OUTAGE_MS = 3000,
+    /* Total size of the journal notes that may wait for a leader. */
+    REPLICA_NOTES_BYTES_MAX = 32 * 1024,
+    /* Most lock writes from one client in 10 seconds before the journal stops recording them. */
+    REPLICA_SENDER_LOCKS_MAX = 300,
     REPLICA_SENDER_WINDOW_MS = 10 * 1000,
     REPLICA_SENDERS = 127,
 };
@@ -103,40 +135,40 @@ static_assert(REPLICA_TURN_COMMAND_BYTES_MAX + REPLICA_COMMAND_BYTES_MAX + 64 * 
 
 enum replica_proposal_state { PROPOSAL_QUEUED, PROPOSAL_SENT, PROPOSAL_LOGGED };
 
-/* A write of a local client, from replica_propose to its answer. */
+/* A write from a local client. It exists from replica_propose until its callback is called. */
 struct replica_proposal {
     TAILQ_ENTRY(replica_proposal) entry;
     enum replica_proposal_state state;
     replica_propose_done done;
     void *context;
     uint64_t start_ms;
-    uint64_t start_ns; /* by uv_hrtime, for the metrics */
-    bool malformed;    /* not command_valid */
-    bool batched;      /* SENT: in one message with others */
-    bool alone;        /* the leader refused it together with others: send it by itself */
-    raft_id sent_to;   /* SENT: whom, */
-    uint64_t request;  /* in which message, */
-    uint32_t position; /* and where in it */
-    uint64_t term;     /* LOGGED: where it stands */
+    uint64_t start_ns; /* uv_hrtime at the start, for metrics */
+    bool malformed;    /* command_valid rejected the command */
+    bool batched;      /* the command was forwarded in one message with others */
+    bool alone;        /* the leader refused the batch, so resend this command separately */
+    raft_id sent_to;   /* PROPOSAL_SENT: the server that received the command */
+    uint64_t request;  /* PROPOSAL_SENT: the request number of the message */
+    uint32_t position; /* PROPOSAL_SENT: the command's position in the message */
+    uint64_t term;     /* PROPOSAL_LOGGED: the term and index of the command's log entry */
     uint64_t index;
     struct command_result result;
     size_t command_size;
     char command[];
 };
 
-/* Where a read or renewal stands. `replica_read.state` holds one of these. */
+/* The progress of a read or renewal. replica_read.state holds one of these values. */
 enum replica_read_state {
     READ_DONE = 0,
-    READ_QUEUED,  /* nobody was asked yet */
-    READ_SENT,    /* index: the request that asks the leader */
-    READ_WAITING, /* index: to be applied */
+    READ_QUEUED,  /* no request has been sent yet */
+    READ_SENT,    /* waiting for the leader; replica_read.index is the request number */
+    READ_WAITING, /* waiting until the entry at `index` is applied */
 };
 
 struct replica_renewal {
     TAILQ_ENTRY(replica_renewal) entry;
     enum replica_read_state state;
     uint64_t start_ms;
-    uint64_t start_ns; /* by uv_hrtime, for the metrics */
+    uint64_t start_ns; /* uv_hrtime at the start, for metrics */
     uint64_t request;
     uint64_t sent_ms;
     uint64_t index;
@@ -147,7 +179,8 @@ struct replica_renewal {
     void *context;
 };
 
-/* A renewal or read that another server asked of this one. */
+/* A renewal that waits on the leader for a read barrier. It comes from another server, or from a
+ * local client if `from` is 0. */
 struct replica_remote_renewal {
     TAILQ_ENTRY(replica_remote_renewal) entry;
     struct replica *replica;
@@ -156,29 +189,30 @@ struct replica_remote_renewal {
     uint64_t request;
     struct uuid id;
     size_t sender_size;
-    char sender[]; /* as a replica_renewal's */
+    char sender[]; /* an encoded journal_entry, or empty */
 };
 
-/* A question to the core, whose answer belongs to another server or to a batch of local reads. */
+/* A read request that waits for the Raft core, on behalf of another server or a batch of local
+ * reads. */
 struct replica_token {
     uint64_t token;
-    raft_id from; /* 0: local; then `request` is the token that the reads carry */
+    raft_id from; /* the requesting server; 0 for local reads, for which `request` equals `token` */
     uint64_t request;
 };
 
 enum replica_request_state {
     REQUEST_QUEUED,
-    REQUEST_SENT,         /* to the leader */
-    REQUEST_CHANGING,     /* here: the configuration at `index` of `term` is not committed yet */
-    REQUEST_TRANSFERRING, /* here: leadership of `term` is being handed over */
+    REQUEST_SENT,         /* forwarded to the leader */
+    REQUEST_CHANGING,     /* waiting for the configuration at `index` and `term` to commit */
+    REQUEST_TRANSFERRING, /* waiting for this server to give up the leadership of `term` */
 };
 
-/* Something that an operator asked for, here or through another server. */
+/* An operator request, received from a local client or forwarded by another server. */
 struct replica_request {
     TAILQ_ENTRY(replica_request) entry;
     enum replica_request_state state;
     enum replica_operation operation;
-    raft_id from; /* 0: local, then `done` */
+    raft_id from; /* the forwarding server; 0 for a local request, which ends by calling `done` */
     uint64_t request;
     replica_operate_done done;
     void *context;
@@ -190,151 +224,155 @@ struct replica_request {
     char argument[];
 };
 
-/* What the leader has seen of a server of the configuration over time. */
+/* The health history that the leader keeps for one server in the configuration. */
 struct replica_watched {
     raft_id id;
     bool healthy;
-    bool settled;       /* it was once not fresh, see message_peer_status */
-    uint64_t stable_ms; /* since when `healthy` is as it is; stable_s: in Unix time */
+    bool settled;       /* the server has reported at least once that it is caught up */
+    uint64_t stable_ms; /* when `healthy` last changed; stable_s is the same in Unix time */
     int64_t stable_s;
-    uint64_t dead_ms;  /* since when nothing is heard of it; 0: it is alive */
-    uint64_t fresh_ms; /* since when it is fresh; 0: it is not */
+    uint64_t dead_ms;  /* when the server was first found dead; 0 if it is alive */
+    uint64_t fresh_ms; /* when the server was first seen catching up; 0 if it is caught up */
 };
 
 struct replica;
-/* What a leader measures of one follower: how long it takes to answer, one request at a time. */
+/* The leader's measurement of a follower's response time. Only one request is timed at a time. */
 struct replica_follower {
-    raft_id id;                      /* 0: a free slot */
-    uint64_t round;                  /* of the request whose answer is awaited; 0: none is */
-    uint64_t sent_ns;                /* when, by uv_hrtime */
-    bool entries;                    /* it carries some */
-    int answers, heartbeats, logged; /* numbers of its metrics */
+    raft_id id;       /* 0 if the slot is free */
+    uint64_t round;   /* round of the request that is being timed; 0 if there is none */
+    uint64_t sent_ns; /* when that request was sent (uv_hrtime) */
+    bool entries;     /* that request carries entries */
+    int answers, heartbeats, logged; /* IDs of the follower's metrics */
 };
-/* An append request goes to a follower. */
+/* Updates a follower's metrics if `message` is an append request that is being sent to it. */
 void replica_metrics_sent(struct replica *replica, const struct raft_message *message);
 /* Counts the transition into `role`. */
 void replica_metrics_role(struct replica *replica, enum raft_role role);
-/* The core has taken the message in, since `start_ns` (uv_hrtime). */
+/* Records how long the Raft core took to handle `message`, starting at `start_ns` (uv_hrtime). */
 void replica_metrics_message(struct replica *replica, const struct raft_message *message,
                              uint64_t start_ns);
-/* Commands of one kind in a row are timed together, with one look at the clock. */
+/* A run of consecutive commands of the same kind. They are timed together to save clock
+ * readings. */
 struct replica_run {
     int metric;
     uint64_t since_ns, count;
 };
-/* Before each command of a batch, and with an empty one after the last. `run` begins as zeros. */
+/* Times the application of commands. Call it before each command of a batch, and with an empty
+ * command after the last one. `run` must start zeroed. */
 void replica_metrics_applying(struct replica *replica, struct replica_run *run,
                               struct slice command);
 void replica_metrics_write(struct replica *replica, const struct replica_proposal *proposal);
 
-/* Syncs since the mean was last taken. */
+/* The log syncs since the average was last computed. */
 struct replica_slow_disk {
     uint64_t count;
     uint64_t sum_us;
-    bool logged; /* that the disk is slow */
+    bool logged; /* the warning about a slow disk was logged */
 };
 
-/* A disk that has stopped answering. */
+/* State for detecting a slow or unresponsive disk. */
 struct replica_disk {
     atomic_uint_least64_t sync_us; /* average sync time; the log writer thread updates it */
     struct replica_slow_disk slow; /* used only by the log writer thread */
-    bool suspected;                /* one sweep found the oldest log write too old */
-    bool stalled;                  /* so did the next one */
-    /* No server takes over, and nothing was committed for a while: writes are refused. */
+    bool suspected;                /* a sweep found that the oldest log write is overdue */
+    bool stalled; /* two consecutive sweeps found that the oldest log write is overdue */
+    /* No other server has taken over and nothing is being committed, so this leader refuses
+     * writes. */
     bool helpless;
-    raft_index commit_index; /* when the stall was suspected */
-    uint64_t retry_ms;       /* when to ask others to take over again */
+    raft_index commit_index; /* the commit index when the stall was first suspected */
+    uint64_t retry_ms;       /* when to try another leadership transfer */
 };
 
-/* replica_peer_status.c: what another server has said of itself. */
+/* The status that another server has reported (see replica_peer_status.c). */
 struct replica_peer_status {
     raft_id id;
-    uint64_t heard_ms; /* when it last did */
+    uint64_t heard_ms; /* when its last report arrived */
     struct message_peer_status said;
-    uint64_t led_changed_ms; /* when said.led last changed; 0: never */
-    bool has_vitals;         /* it has told `condition` since it last connected */
+    uint64_t led_changed_ms; /* when said.led last changed; 0 if never */
+    bool has_vitals;         /* the server has sent `condition` since it last connected */
     struct replica_condition condition;
 };
 
-/* replica_failure_report.c: whom another server holds for failed. */
+/* The members that another server cannot reach (see replica_failure_report.c). */
 struct replica_reporter {
-    raft_id id;               /* 0: a free slot */
-    struct buffer failed_ids; /* node ids, ascending */
+    raft_id id;               /* 0 if the slot is free */
+    struct buffer failed_ids; /* node IDs in ascending order */
 };
 
 struct replica_space {
     uint64_t checked_ms;
-    size_t unchecked_bytes;   /* of writes since then */
-    struct store_usage usage; /* as it was found then */
+    size_t unchecked_bytes;   /* bytes written since checked_ms */
+    struct store_usage usage; /* the store's usage at checked_ms */
     bool store_full;
-    bool low;                            /* less than twice the reserve is left */
-    bool announced;                      /* to the others: that it is low or full here */
-    uint64_t announced_ms;               /* when that was last done */
+    bool low;              /* less than twice the reserve is left */
+    bool announced;        /* this server has told the others that it is short of space */
+    uint64_t announced_ms; /* when the space status was last sent */
     raft_id short_ids[RAFT_SERVERS_MAX]; /* connected servers that are short of space */
     size_t short_count;
-    uint64_t retry_ms; /* when to ask others to take over again */
+    uint64_t retry_ms; /* when to try another leadership transfer */
     unsigned tries;
-    bool alone_logged; /* that no server can take over */
+    bool alone_logged; /* the warning that no server can take over was logged */
 };
 
+/* Counts the commands of one client, so that the journal can mute a client that sends too many. */
 struct replica_sender {
-    uint64_t hash;   /* of its address and agent */
-    uint64_t window; /* in which it has sent `count` commands */
+    uint64_t hash;   /* hash of the client's address and agent */
+    uint64_t window; /* the time window in which the client has sent `count` commands */
     uint32_t count;
     bool muted;
 };
 struct replica_journal {
     bool on;
-    struct buffer notes; /* commands, as strings */
-    bool noting;         /* the first of them is proposed */
+    struct buffer notes; /* queued commands, each appended with buffer_put_string */
+    bool noting;         /* the first queued note has been proposed */
     struct replica_sender senders[REPLICA_SENDERS];
-    /* The last leader that this server has lost. */
+    /* The following fields describe the last leader that this server lost. */
     raft_id former;
     enum journal_cause cause;
-    uint64_t lost_ms;    /* when it was last heard; 0: there was none */
-    struct buffer heard; /* once that is an outage: how many voters were left */
-    uint64_t refused;    /* requests that found no leader since */
+    uint64_t lost_ms;    /* time of the last contact with that leader; 0 if none was lost */
+    struct buffer heard; /* reachable voters during an outage, such as "1 of 3"; otherwise empty */
+    uint64_t refused;    /* requests that have failed for lack of a leader since lost_ms */
 };
 
-/* replica_pace.c. Only the speed depends on these. */
+/* What replica_pace.c tracks for each follower. These values affect speed but not correctness. */
 struct replica_paced {
-    raft_index match_index; /* of a follower's last answer, */
+    raft_index match_index; /* match index in the follower's last response */
     uint64_t round;
-    uint64_t order;           /* and its number among the answers of all */
-    raft_index told_index;    /* the commit index that it was sent */
-    raft_index awaited_index; /* the last entry that its own clients wait for */
-    uint64_t sent_ns;         /* of its last message */
+    uint64_t order;           /* position of that response among the responses of all followers */
+    raft_index told_index;    /* the last commit index sent to the follower */
+    raft_index awaited_index; /* the last entry that the follower's own clients wait for */
+    uint64_t sent_ns;         /* when the last append request for the follower was queued */
 };
 struct replica_pace {
-    int fd;              /* a timerfd */
-    uv_poll_t *poll;     /* NULL: there is none */
-    uint64_t armed_ns;   /* 0: it is not */
-    size_t flying;       /* writes that were proposed, and not all applied yet */
-    size_t waiting;      /* writes that waited in the last turn */
-    size_t expected;     /* writes, if all who were answered come back */
-    uint64_t since_ns;   /* the first of them waits */
-    uint64_t stirred_ns; /* when one last came, or a batch was answered */
-    bool busy;           /* the last batch followed hard on the one before */
+    int fd;            /* a timerfd */
+    uv_poll_t *poll;   /* NULL if the timer is not open */
+    uint64_t armed_ns; /* when the timer fires; 0 if it is not armed */
+    size_t flying;     /* writes that were proposed and are not all applied yet */
+    size_t waiting;    /* writes that were held back in the last iteration */
+    size_t expected;   /* size of the next batch if every client that got a response writes again */
+    uint64_t since_ns; /* when the oldest waiting write arrived */
+    uint64_t stirred_ns; /* when a write last arrived or a batch last completed */
+    bool busy;           /* the last batch followed closely on the one before */
     uint64_t answers;
-    struct replica_paced servers[RAFT_SERVERS_MAX]; /* in the configuration's order */
+    struct replica_paced servers[RAFT_SERVERS_MAX]; /* in the order of the Raft configuration */
 };
 
-/* replica_apply.c: the store's write transaction, which may stay open for several batches. */
+/* The store's write transaction, which replica_apply.c may keep open for several batches. */
 struct replica_applying {
     struct store_txn txn;
-    bool open;        /* between two batches */
-    raft_index index; /* what was applied when it began */
+    bool open;        /* the transaction is open and no batch is being applied */
+    raft_index index; /* the last applied entry when the transaction began */
     raft_term term;
-    uint64_t due_ms; /* when it is committed at the latest */
-    size_t bytes;    /* of its commands */
+    uint64_t due_ms; /* deadline for committing the transaction */
+    size_t bytes;    /* total size of the commands in the transaction */
 };
 
-/* Commands that another server forwarded, waiting for the turn. */
+/* A batch of commands that another server forwarded and that has not been proposed yet. */
 struct replica_remote_batch {
     raft_id from;
     uint64_t request;
     uint32_t count;
-    size_t offset; /* of the commands in remote_bytes */
+    size_t offset; /* position of the commands in remote_bytes */
     size_t size;
 };
 
@@ -446,7 +484,8 @@ struct replica_fresh {
     raft_index index;                 /* that leader's commit index at the first contact */
     raft_id chosen[FRESH_CHOSEN_MAX]; /* the servers that this one chose to bootstrap the cluster */
     size_t chosen_count;
-    bool voted; /* this server voted for one of them and has no entry yet, so the file is kept */
+    /* this server voted for a chosen server but has no entry yet, so the file is kept */
+    bool voted;
 };
 
 /* Recovery from peers.json. */
@@ -580,21 +619,24 @@ uint64_t replica_next_request(struct replica *replica);
 void replica_on_closed(uv_handle_t *handle);
 void replica_take(struct replica *replica, const struct raft_update *update);
 void replica_step(struct replica *replica, const struct raft_event *event, int *rc);
-/* The time of this turn, or of the last event: cached. */
+/* Returns the event loop's cached time, plus the time that the machine has spent suspended. */
 uint64_t replica_now_ms(const struct replica *replica);
-/* The time as it is, for what must not be judged by a cached one: a lease, a vote, a pause. */
+/* Refreshes the cached time and returns it. Use this where an old time would be unsafe, such as for
+ * leases, votes and pause detection. */
 uint64_t replica_clock_ms(struct replica *replica);
-/* Returns `out`, or a constant text. */
+/* Writes the name of server `id` to `out` and returns `out`, or returns "unknown". */
 const char *replica_server_name(const struct replica *replica, raft_id id, char *out,
                                 size_t out_bytes);
+/* Logs an error and exits the process immediately with status 1. */
 _Noreturn void replica_fatal(const char *format, ...) __attribute__((format(printf, 1, 2)));
 
-/* The log writer's callbacks. */
+/* Callbacks that run on the log writer thread. */
 void replica_on_durable(void *context, uint64_t sequence);
 void replica_on_log_failed(void *context, const char *message);
 void replica_on_log_full(void *context, bool full);
-/* Reads an entry (valid until the next call on the log). False: there is no descriptor or memory
- * for it now, which was logged. Anything else that stands in the way ends the process. */
+/* Reads a log entry, which stays valid until the next call on the log. Logs an error and returns
+ * false if file descriptors or memory are temporarily exhausted. Any other failure ends the
+ * process. */
 bool replica_log_entry(struct replica *replica, raft_index index, struct raft_entry *out);
 void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size_t bytes);
 
@@ -602,17 +644,18 @@ void replica_on_log_synced(void *context, uint64_t sync_us, size_t entries, size
 int replica_open_parts(struct replica *replica, struct errmsg *err);
 
 /* replica_handover.c */
-/* Has the best of the other servers take over: not one whose log is lost, which could not stand for
- * election; nor one that is short of space, unless `short_too` and there is no other. RAFT_OK: it
- * is under way; RAFT_EINVAL: there is none; others as RAFT_EVENT_TRANSFER. */
+/* Starts a leadership transfer to the best follower. Followers that are catching up are skipped,
+ * because they cannot stand for election. Followers that are short of space are skipped too, unless
+ * `short_too` is true and no other follower qualifies. Returns RAFT_OK if the transfer has started,
+ * RAFT_EINVAL if no follower qualifies, or another error of RAFT_EVENT_TRANSFER. */
 int replica_transfer(struct replica *replica, bool short_too);
 void replica_hand_over_check(struct replica *replica, uint64_t now_ms);
 
 /* replica_space.c */
-/* Measures the free space once a second, or earlier if the writes since then could have used up the
- * reserve. `bytes`: of the write that is about to be taken. */
+/* Measures the free space once a second, or sooner if recent writes could have used up the reserve.
+ * `bytes` is the size of the write that is about to be accepted. */
 void replica_space_check(struct replica *replica, size_t bytes);
-/* Whether that server has said that it is short of space. */
+/* Returns whether server `id` has reported that it is short of space. */
 bool replica_space_is_short(const struct replica *replica, raft_id id);
 void replica_space_forget(struct replica *replica, raft_id id);
 void replica_space_peer_up(struct replica *replica, raft_id id);
@@ -620,19 +663,22 @@ void replica_on_space(struct replica *replica, raft_id from, struct slice payloa
 void replica_space_turn(struct replica *replica, uint64_t now_ms);
 
 /* replica_peer_status.c */
-/* NULL: it has said nothing yet. Valid until the next message. */
+/* Returns the last status that server `id` reported, or NULL if it has reported none. The pointer
+ * is valid until the next message is received. */
 const struct replica_peer_status *replica_peer_status_of(const struct replica *replica, raft_id id);
-/* Whether it still counts; false for NULL. */
+/* Returns whether the status arrived within the last REPLICA_PEER_STATUS_MS. Returns false for
+ * NULL. */
 bool replica_peer_status_is_recent(const struct replica *replica,
                                    const struct replica_peer_status *peer_status);
-/* This server would have that one make the first configuration. If it has had another choice, it
- * only gives that up for now. */
+/* Chooses server `id` to bootstrap the cluster. If a different server was chosen before, this call
+ * only withdraws that choice, and a new choice is possible after REPLICA_CHOICE_MS. */
 void replica_choose(struct replica *replica, raft_id id);
 void replica_on_peer_status(struct replica *replica, raft_id from, struct slice payload);
 void replica_on_vitals(struct replica *replica, raft_id from, struct slice payload);
-/* The server may come back with another version. False: it had told no vitals. */
+/* Marks the vitals of a disconnected server as outdated, because it may restart with a different
+ * version. Returns false if there were no current vitals. */
 bool replica_vitals_forget(struct replica *replica, raft_id id);
-/* To one server, which has just connected. */
+/* Sends this server's status to a server that has just connected. */
 void replica_peer_status_announce_to(struct replica *replica, raft_id id);
 void replica_peer_status_turn(struct replica *replica, uint64_t now_ms);
 
@@ -649,36 +695,41 @@ void replica_journal_handed_over(struct replica *replica);
 void replica_journal_refused(struct replica *replica);
 void replica_journal_deinit(struct replica *replica);
 bool replica_journal_is_on(struct replica *replica);
-/* Appends the sender of a renewal, which may be NULL, if the journal is on. */
+/* If the journal is on and `sender` is not NULL, appends the encoded `sender` of a renewal to
+ * `out`. */
 void replica_journal_renewal(struct replica *replica, const struct journal_entry *sender,
                              struct buffer *out);
-/* A time of replica_now_ms, by the wall clock. */
+/* Converts a time from replica_now_ms to Unix time in milliseconds. */
 uint64_t replica_wall_ms(const struct replica *replica, uint64_t at_ms);
-/* Before replica->leader becomes another one, or 0. */
+/* Records a change of leader. Call it before setting replica->leader to `leader`, which may be
+ * 0. */
 void replica_journal_leader(struct replica *replica, raft_id leader);
 void replica_journal_peer_lost(struct replica *replica, raft_id id);
 void replica_journal_servers_changed(struct replica *replica);
-/* Proposes the next note. */
+/* Proposes the next queued note, if there is a leader. */
 void replica_journal_turn(struct replica *replica);
 void replica_journal_sweep(struct replica *replica, uint64_t now_ms);
 
 /* replica_pace.c */
 void replica_pace_close(struct replica *replica);
 int replica_pace_open(struct replica *replica, struct errmsg *err);
-/* At the end of a turn: writes to the peers what is due, and has a turn come when more is. */
+/* Writes the frames that are due to the peers, and arms the timer for the next deadline. Called at
+ * the end of replica_turn. */
 void replica_pace_flush(struct replica *replica);
-/* Before applying: sends what is due, or would be before all clients have their answers. */
+/* Writes the frames that are due now or that would become due while the committed entries are being
+ * applied. Called before applying them. */
 void replica_pace_send(struct replica *replica);
 /* Returns until when (uv_hrtime) new reads should be gathered after a request for `reads` reads has
  * gone to another server, or 0 if they should not wait. */
 uint64_t replica_pace_gather_reads_ns(size_t reads);
-/* In each turn of a leader: whether so many waiting writes wait on. If not, the caller proposes
- * them. */
+/* Returns true if the leader should hold back its `waiting` writes to build a larger batch. If it
+ * returns false, the caller proposes them. A leader calls this in every replica_turn. */
 bool replica_pace_gathers(struct replica *replica, size_t waiting);
 void replica_pace_answered(struct replica *replica, const struct raft_message *answer);
-/* Clients of that follower wait for the entries up to `last`. */
+/* Records that clients of follower `from` are waiting for the entries up to `last`. */
 void replica_pace_forwarded(struct replica *replica, raft_id from, raft_index last);
-/* For peers_send_paced; once for each message. */
+/* Returns the due time to pass to peers_send_paced for `message`. Call it only once for each
+ * message, because it updates the follower's pacing state. */
 uint64_t replica_pace_due_ns(struct replica *replica, const struct raft_message *message);
 
 /* replica_disk.c */
@@ -690,8 +741,8 @@ void replica_snapshot_deinit(struct replica *replica);
 int replica_snapshot_open(struct replica *replica, struct errmsg *err);
 void replica_snapshot_turn(struct replica *replica, uint64_t now_ms);
 void replica_snapshot_stop(struct replica *replica);
-/* There is no room for a snapshot's state, as `why` says (`rc`: of snapshot_load, which was begun
- * at `start_ms`). The old state stays, and loading is tried again until there is room. */
+/* Handles a snapshot_load that began at `start_ms` and failed for lack of space, with error `rc`
+ * and text `why`. The old state stays in place, and the load is retried until it succeeds. */
 void replica_snapshot_wait(struct replica *replica, const struct snapshot_meta *meta, int rc,
                            const char *why, uint64_t start_ms);
 void replica_snapshot_want(struct replica *replica, raft_id from, raft_index index);
@@ -699,8 +750,8 @@ void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice
 void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct slice payload);
 
 /* replica_long.c */
-/* Has a worker apply the next entry, by itself. If that cannot be read now, nothing is applied for
- * a while. */
+/* Starts a worker thread that applies only the next entry. If the entry cannot be read now,
+ * applying is postponed. */
 void replica_long_start(struct replica *replica);
 
 /* replica_apply.c */
@@ -712,19 +763,21 @@ void replica_apply_postpone(struct replica *replica);
 void replica_apply_hold(struct replica *replica, bool held);
 /* Records that a snapshot or a worker thread has brought the store up to this entry. */
 void replica_apply_advance(struct replica *replica, raft_index index, raft_term term);
-/* The entry at `index` is of a newer version. A server that left it out would have another state
- * than the others: the process ends. */
+/* Ends the process because the entry at `index` was written by a newer version. Skipping the entry
+ * would make this server's state differ from that of the others. */
 _Noreturn void replica_apply_unknown(raft_index index, const struct command_result *result);
-/* The store had no space for a batch, which is tried again until there is some. */
+/* Handles store error `rc` while applying. If the store is out of space or memory, applying is
+ * retried after a delay. Any other error ends the process. */
 void replica_apply_failed(struct replica *replica, int rc, uint64_t now_ms);
-/* The same for a try to replace the whole state, which began at `start_ms`. It takes as long as the
- * state is large, so such tries are not made in a row. */
+/* Like replica_apply_failed, for an attempt to replace the whole state that began at `start_ms`.
+ * Such an attempt can be slow, so the retry delay grows with its duration. */
 void replica_apply_replace_failed(struct replica *replica, int rc, uint64_t start_ms);
-/* After a try that found it. */
+/* Clears the out-of-space condition after a successful write to the store. */
 void replica_apply_succeeded(struct replica *replica);
 void replica_apply(struct replica *replica);
-/* Commits the store's open transaction, if there is one. On a store error applied_index falls back
- * to what the store holds, and the entries are applied again when there is space. */
+/* Commits the store's open transaction, if there is one, and returns the store's result. After an
+ * error, apply.index falls back to the last entry in the store, and the later entries are applied
+ * again when there is space. */
 int replica_apply_flush(struct replica *replica);
 bool replica_apply_pending(const struct replica *replica);
 
@@ -784,7 +837,7 @@ extern const struct command_observer replica_observer_template;
 void replica_bootstrap_consider(struct replica *replica);
 void replica_bootstrap_dial(struct replica *replica);
 void replica_bootstrap_forget(struct replica *replica);
-/* What a configuration says of one server, besides its number. */
+/* The data that the Raft configuration stores for a server in addition to its Raft ID. */
 struct replica_server_info {
     struct uuid node_id;
     char name[LINK_NAME_BYTES_MAX];
@@ -792,7 +845,8 @@ struct replica_server_info {
 };
 bool replica_server_info(const struct raft_server *server, struct replica_server_info *out);
 
-/* Puts a server into the configuration, as a voter; there must be room. */
+/* Adds a server to the configuration as a voter and returns its element. The configuration must not
+ * be full. */
 struct raft_server *replica_configuration_add(struct raft_configuration *configuration,
                                               const struct uuid *node_id, const char *name,
                                               const char *endpoint);
@@ -800,25 +854,30 @@ void replica_server_set_info(struct raft_server *server, const struct uuid *node
                              const char *name, const char *endpoint);
 
 /* replica_membership.c */
-/* On the leader: adds servers that join, takes out those that left, gives and takes votes. */
+/* Closes links that are no longer needed. On the leader, also proposes at most one configuration
+ * change that adds, promotes, updates or removes a server. */
 void replica_membership_turn(struct replica *replica, uint64_t now_ms);
-/* Proposes the configuration without the server. RAFT_OK, with the entry's index; RAFT_EINVAL: no
- * voter would be left; others: see RAFT_EVENT_PROPOSE. */
+/* Proposes a configuration without server `id`. Returns RAFT_OK and sets `*index` to the new
+ * entry's index. Returns RAFT_EINVAL if the server is unknown or is the last voter, or another
+ * error of RAFT_EVENT_PROPOSE. */
 int replica_membership_remove(struct replica *replica, raft_id id, raft_index *index);
-/* An operator took the server out: do not add it again for REPLICA_BAN_MS. */
+/* Prevents a server that an operator removed from being added again for REPLICA_BAN_MS. */
 void replica_membership_ban(struct replica *replica, raft_id id, uint64_t now_ms);
-/* Its connection ended: it stops, and whoever starts it again wants it back. */
+/* Lifts a server's ban when its connection closes. The server has presumably stopped, and an
+ * operator who restarts it wants it to rejoin. */
 void replica_membership_unban(struct replica *replica, raft_id id);
-/* The member behind a number; NULL if there is none. */
+/* Returns the gossip member with this Raft ID, or NULL if there is none. */
 const struct member *replica_member(const struct replica *replica, raft_id id);
 
 /* replica_cluster.c */
-/* Finds replica->cluster.id, which stays zero if this server does not know it yet. Call it when the
- * state is there, and before the peers are opened. */
+/* Loads replica->cluster.id, which stays zero if this server does not know the ID yet. Call it
+ * after opening the store and before opening the peers. */
 int replica_cluster_open(struct replica *replica, struct errmsg *err);
-/* Appends to `out` the command that gives the cluster an id, if it has none and may get one now. */
+/* Appends to `out` the command that assigns a cluster ID, if the cluster has none and all servers
+ * support it. */
 void replica_cluster_start(struct replica *replica, struct buffer *out);
-/* Learns the cluster's id, or gives it one. */
+/* Reads the cluster ID from the store if it is not known yet. A leader proposes an ID if there is
+ * none. */
 void replica_cluster_turn(struct replica *replica);
 
 /* replica_autopilot.c */
@@ -826,37 +885,39 @@ void replica_cluster_turn(struct replica *replica);
  */
 void replica_autopilot_start(struct replica *replica, struct buffer *out);
 void replica_autopilot_turn(struct replica *replica, uint64_t now_ms);
-/* Whom to give a vote, or whom to take out, if anybody; 0: nobody. */
+/* These functions return the next server to promote to voter and the next server to remove, or 0 if
+ * there is none. */
 raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_ms);
 raft_id replica_autopilot_removal(const struct replica *replica, uint64_t now_ms);
-/* Appends what replica_health_decode reads. */
+/* Appends the autopilot health report in the format that replica_health_decode reads. */
 void replica_health_encode(struct replica *replica, struct buffer *out);
 
 /* replica_fresh.c */
 int replica_fresh_open(struct replica *replica, const struct raft_state *state, struct errmsg *err);
-/* Whether a message may go to the core, or out to another server. */
+/* These functions return whether a message may be passed to the Raft core or sent to another
+ * server. They block election messages while this server is catching up. */
 bool replica_fresh_takes(struct replica *replica, const struct raft_message *message);
 bool replica_fresh_sends(const struct replica *replica, const struct raft_message *message);
-/* This server would have another one make the first configuration. */
+/* Records on disk that this server chose server `id` to bootstrap the cluster. */
 void replica_fresh_chose(struct replica *replica, raft_id id);
-/* The core has taken a message. */
+/* Checks whether this server has caught up, after the Raft core has accepted `message`. */
 void replica_fresh_heard(struct replica *replica, const struct raft_message *message);
-/* This server's votes count from now on. */
+/* Ends the catch-up phase, so that this server may vote. */
 void replica_fresh_end(struct replica *replica);
-/* Before replica_fresh_open, for a server whose log is not empty: an operator has decided that its
- * votes count. */
+/* Removes the catching-up file because an operator has decided that this server may vote. Call it
+ * before replica_fresh_open, and only if the log is not empty. */
 int replica_fresh_forget(const struct replica *replica, struct errmsg *err);
 
 /* replica_recover.c */
 /* Adjusts the state that the Raft core starts from, if this start recovered from peers.json. */
 void replica_recover_complete(struct replica *replica, struct raft_state *state);
-/* Whether there is a raft/peers.json; its path into `out`. */
+/* Writes the path of raft/peers.json to `out` and returns whether the file exists. */
 bool replica_recover_path(const struct replica *replica, char *out, size_t out_bytes);
-/* If there is such a file, writes its configuration to the log, unless that ends with it already.
- * The log must then be opened again. */
+/* If peers.json exists, appends its configuration to the log, unless the log already ends with that
+ * configuration. The caller must then reopen the log. */
 int replica_recover_write(struct replica *replica, const struct raft_state *state,
                           struct errmsg *err);
-/* Removes the file: its configuration is durable. */
+/* Removes peers.json. Call it once the recovered configuration is durable. */
 int replica_recover_end(struct replica *replica, struct errmsg *err);
 
 /* replica_operator.c */
@@ -869,7 +930,8 @@ void replica_on_operated(struct replica *replica, raft_id from, struct slice pay
 
 /* --- replica_error.c --- */
 
-/* The leader's refusal, from the text that it sent; REPLICA_EREFUSED for an unknown one. */
+/* Converts an error text from the leader to its error code. Returns REPLICA_EREFUSED for an unknown
+ * text. */
 enum replica_error replica_error_from(struct slice text);
 
 #endif

@@ -1,5 +1,6 @@
-/* What this server gives to the journal (state/journal.h): evidence with the commands that it
- * proposes, and notes of what it has seen itself. Notes wait here until there is a leader. */
+/* This server's contributions to the journal (state/journal.h). It attaches evidence to the
+ * commands that it proposes, and writes notes about events that it observes. Notes are queued here
+ * until there is a leader. */
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -8,10 +9,11 @@
 #include "server/base/wall.h"
 #include "server/replica/replica_internal.h"
 
-/* --- whether --- */
+/* --- deciding what to record --- */
 
-/* A server of an earlier version stops at a command with evidence. So the journal begins when all
- * servers have sent vitals, which those do not. Once it has begun, it goes on. */
+/* Returns whether it is safe to write to the journal. An older server would exit on a command with
+ * evidence. Older servers do not send vitals, so the journal starts once all servers have sent
+ * them. A journal that already has entries stays on. */
 static bool journal_may_begin(struct replica *replica)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -26,7 +28,8 @@ static bool journal_may_begin(struct replica *replica)
         all = all && (id == replica->id || (peer_status != NULL && peer_status->has_vitals));
     }
     if (!all && store_read_begin(replica->store, &txn) == STORE_OK) {
-        (void)store_table_count(&txn, STORE_JOURNAL, &entries); /* Failed: it is asked again. */
+        /* After a failure, the next call checks again. */
+        (void)store_table_count(&txn, STORE_JOURNAL, &entries);
         store_read_end(&txn);
     }
     return all || entries > 0;
@@ -40,8 +43,9 @@ bool replica_journal_is_on(struct replica *replica)
     return replica->journal.on;
 }
 
-/* Counts a command of the sender. One that takes locks all the time would push everybody's history
- * out of the journal: it is muted until it has been calm for a whole window. */
+/* Counts a command from the client in `evidence` and returns whether that client is muted. A client
+ * that takes locks constantly would push all other history out of the journal, so it is muted until
+ * it stays within the limit for a whole window. */
 static bool journal_mutes(struct replica *replica, const struct journal_entry *evidence)
 {
     const uint64_t window = replica_now_ms(replica) / REPLICA_SENDER_WINDOW_MS;
@@ -70,7 +74,8 @@ static bool journal_mutes(struct replica *replica, const struct journal_entry *e
     return sender->muted;
 }
 
-/* Whether the command ends a session that holds a lock, as far as this server knows. */
+/* Returns whether the command destroys a session that holds a lock, according to the local
+ * store. */
 static bool journal_takes_locks(struct replica *replica, struct slice command)
 {
     struct store_txn txn;
@@ -87,7 +92,8 @@ static bool journal_takes_locks(struct replica *replica, struct slice command)
 
 /* --- evidence --- */
 
-/* Says through which server it came, unless the evidence names one. */
+/* Returns a copy of the evidence with this server's name added, unless it already names a
+ * server. */
 static struct journal_entry journal_signed(const struct replica *replica,
                                            const struct journal_entry *evidence)
 {
@@ -159,7 +165,8 @@ static void journal_on_noted(void *context, enum replica_error error,
 
     (void)result;
     replica->journal.noting = false;
-    if (error == REPLICA_OK) { /* Else the sweep tries again: twice is better than never. */
+    /* After an error the sweep retries, because a duplicate note is better than a lost one. */
+    if (error == REPLICA_OK) {
         (void)reader_string(&it);
         notes->size = (size_t)(it.end - it.at);
         memmove(notes->data, it.at, notes->size);
@@ -179,7 +186,7 @@ void replica_journal_turn(struct replica *replica)
     }
 }
 
-/* --- what this server sees --- */
+/* --- events that this server observes --- */
 
 void replica_journal_peer_lost(struct replica *replica, raft_id id)
 {
@@ -188,7 +195,8 @@ void replica_journal_peer_lost(struct replica *replica, raft_id id)
     if (id == replica->leader && replica->journal.cause == JOURNAL_SILENCE) {
         replica->journal.cause = JOURNAL_CONNECTION_LOST;
     }
-    if (replica->role == RAFT_LEADER || replica->leader == 0) { /* Else the leader tells. */
+    /* A follower leaves this note to its leader. */
+    if (replica->role == RAFT_LEADER || replica->leader == 0) {
         replica_note(replica, &(struct journal_entry){
                                   .kind = JOURNAL_SERVER_UNREACHABLE,
                                   .text[JOURNAL_NODE] = slice_from_text(
@@ -211,7 +219,8 @@ void replica_journal_servers_changed(struct replica *replica)
     buffer_deinit(&names);
 }
 
-/* Appends how many voters this server hears, itself included, if they are too few: "2 of 5". */
+/* If this server hears from fewer than a majority of the voters, counting itself, appends a text
+ * such as "2 of 5". */
 static void journal_count_heard(const struct replica *replica, struct buffer *out)
 {
     struct replica_vitals all[RAFT_SERVERS_MAX];
@@ -278,7 +287,9 @@ void replica_journal_leader(struct replica *replica, raft_id leader)
         }
         replica_note(replica, &note);
     }
-    journal->cause = JOURNAL_SILENCE; /* Until something better is known of this leader's end. */
+    /* This is the default cause for losing the new leader, until a more specific one is
+     * observed. */
+    journal->cause = JOURNAL_SILENCE;
 }
 
 void replica_journal_deinit(struct replica *replica)

@@ -1,7 +1,7 @@
-/* Commands that take long to apply: the last one of a restore, and those that touch many records,
- * such as the deletion of a large tree or the end of a session with many locks. A worker applies
- * each of them in a transaction of its own. Until it is done, nothing else is applied, reads see
- * the state as it was, and heartbeats go on. */
+/* Applies slow commands on a worker thread, each in its own transaction. Slow commands are the last
+ * command of a restore and commands that change many records, such as deleting a large tree or
+ * ending a session with many locks. While the worker runs, no other entry is applied, reads see the
+ * previous state, and heartbeats continue. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -19,18 +19,19 @@ struct replica_long_work {
     struct replica *replica;
     raft_index index;
     raft_term term;
-    bool replaces; /* the whole state */
+    bool replaces; /* the command replaces the whole state */
     struct buffer command;
     struct command_result result;
-    struct buffer answers; /* what result refers to */
-    struct buffer ended;   /* sessions: catalog_ended_next */
-    struct store_txn txn;  /* done: its changes */
+    struct buffer answers; /* memory that `result` points into */
+    struct buffer ended;   /* the sessions that ended, in the format of catalog_ended_next */
+    struct store_txn txn;  /* holds the list of changes after the commit */
     uint64_t start_ms;
     uint64_t start_ns;
     int rc;
 };
 
-/* Runs in the worker, so it only notes the session: timers belong to the loop. */
+/* Only records the ended session, because this runs on the worker thread and the timers belong to
+ * the event loop. */
 static void long_on_ended(void *context, const struct uuid *id, struct slice cause)
 {
     struct replica_long_work *work = context;
@@ -67,8 +68,8 @@ static void long_on_work(uv_work_t *request)
     }
 }
 
-/* The store has no room for what the command writes. Its transaction has left no trace, and it
- * stays the next command to apply: it is tried again until it succeeds. */
+/* Handles a command that failed, usually for lack of space. Its transaction was aborted, so it is
+ * still the next command to apply and is retried until it succeeds. */
 static void long_failed(struct replica *replica, const struct replica_long_work *work)
 {
     const bool logged = replica->apply.failed;
@@ -83,7 +84,8 @@ static void long_failed(struct replica *replica, const struct replica_long_work 
     }
 }
 
-/* The restored state has other sessions: start all their timers anew, at the full TTL. */
+/* Logs the outcome of a restore. The restored state has different sessions, so the leader restarts
+ * all timers with their full TTL. */
 static void long_replaced(struct replica *replica, const struct replica_long_work *work)
 {
     if (work->result.status == COMMAND_DONE) {
@@ -166,8 +168,8 @@ void replica_long_start(struct replica *replica)
     struct raft_entry entry;
 
     assert(!replica->apply.held);
-    /* An entry that is no command is the loop's to apply. It came here because the loop could not
-     * read it a moment ago: let the loop try again. */
+    /* Only commands are applied on a worker. Any other entry gets here only because the event loop
+     * failed to read it a moment ago, so let the event loop try again. */
     if (!replica_log_entry(replica, replica->apply.index + 1, &entry) ||
         entry.type != RAFT_ENTRY_COMMAND) {
         replica_apply_postpone(replica);

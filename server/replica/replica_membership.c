@@ -1,6 +1,6 @@
-/* The leader's changes of the configuration, one at a time. It adds members that joined, without a
- * vote, takes out those that left, and does what autopilot decides: who gets a vote, and who is
- * dead and given up. Changes that operators ask for take the same way. */
+/* The leader's changes to the Raft configuration, which it makes one at a time. It adds new servers
+ * as non-voters, removes servers that left, and carries out autopilot's promotions and removals.
+ * Removals that operators request also go through this file. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -14,7 +14,7 @@
 
 enum {
     MEMBERSHIP_ELECTIONS = 3,
-    MEMBERSHIP_REPEAT_MS = 60 * 1000, /* between two log lines of the same kind */
+    MEMBERSHIP_REPEAT_MS = 60 * 1000, /* shortest interval between repeated log lines */
 };
 
 const struct member *replica_member(const struct replica *replica, raft_id id)
@@ -130,7 +130,7 @@ static bool membership_is_banned(const struct replica *replica, raft_id id, uint
     return false;
 }
 
-/* --- what members ask for --- */
+/* --- changes that follow from gossip --- */
 
 static void membership_log(const struct raft_server *server, const char *what)
 {
@@ -145,11 +145,12 @@ static void membership_log(const struct raft_server *server, const char *what)
               info.address);
 }
 
-/* Takes a server out. True if that was proposed, or if another change must be committed first. */
+/* Removes a server and logs `why`. Returns true if the removal was proposed or has to wait for
+ * another change to commit. */
 static bool membership_take_out(struct replica *replica, const struct raft_server *server,
                                 const char *why)
 {
-    const struct raft_server copy = *server; /* Of the configuration that is about to change. */
+    const struct raft_server copy = *server; /* The removal invalidates `server`. */
     raft_index index;
     const int rc = replica_membership_remove(replica, server->id, &index);
 
@@ -159,7 +160,8 @@ static bool membership_take_out(struct replica *replica, const struct raft_serve
     return rc != RAFT_EINVAL;
 }
 
-/* Takes out a server that left. Not this one: it goes on leading until replica_leave. */
+/* Removes one server that has left the cluster. The leader does not remove itself here;
+ * replica_leave does that. */
 static bool membership_remove_left(struct replica *replica)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -176,7 +178,8 @@ static bool membership_remove_left(struct replica *replica)
     return false;
 }
 
-/* A server that has another name or address than the configuration says. */
+/* Proposes a server's new name or address. Returns false if the configuration is already up to
+ * date. */
 static bool membership_update(struct replica *replica, const struct member *member,
                               const char *endpoint)
 {
@@ -196,8 +199,9 @@ static bool membership_update(struct replica *replica, const struct member *memb
     return true;
 }
 
-/* Takes out the server that has this address in the configuration: it was lost, and the new one
- * stands in its place. But not while it is alive, whatever the new one says of itself. */
+/* Removes an old server that has the same address as new server `id`, on the assumption that the
+ * new server replaces it. A server that gossip reports as alive is never removed, whatever address
+ * the new one claims. */
 static bool membership_remove_namesake(struct replica *replica, raft_id id, const char *endpoint)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -219,13 +223,15 @@ static bool membership_remove_namesake(struct replica *replica, raft_id id, cons
     return false;
 }
 
-/* Whether a server that is not in the configuration belongs to another cluster, or may. It may have
- * made one by itself, because it was started to bootstrap, or its data_dir may be an old cluster's.
- * The log of such a cluster began with the same indexes and terms as ours, but with other entries:
- * added here, the server would keep its own, and its state would differ from ours for ever. A
- * server that was taken out of this cluster has no leader. Neither has one of another cluster while
- * that elects one, so it must stay without a leader for MEMBERSHIP_ELECTIONS. Consul refuses only
- * the second of two servers that bootstrap, and does not wait. */
+/* Returns whether a server outside the configuration might belong to another cluster. It may have
+ * bootstrapped its own cluster, or its data_dir may come from an old one. Its log would then have
+ * the same indexes and terms as ours but different entries. If we added it, it would keep those
+ * entries, and its state would differ from ours permanently.
+ *
+ * A server that was removed from this cluster reports no leader. A server of another cluster also
+ * reports none during an election, so a server with state must stay leaderless for
+ * MEMBERSHIP_ELECTIONS election timeouts before we add it. Consul refuses only a second server in
+ * bootstrap mode, and does not wait. */
 static bool membership_is_foreign(struct replica *replica, const struct member *member,
                                   uint64_t now_ms)
 {
@@ -236,7 +242,7 @@ static bool membership_is_foreign(struct replica *replica, const struct member *
         replica_peer_status_of(replica, peers_id(&member->id));
 
     if (!replica_peer_status_is_recent(replica, peer_status)) {
-        return true; /* It has yet to say whether it has a leader. */
+        return true; /* The server has not reported yet whether it has a leader. */
     }
     if (!peer_status->said.led) {
         return !peer_status->said.fresh &&
@@ -250,7 +256,8 @@ static bool membership_is_foreign(struct replica *replica, const struct member *
                   "cluster; to move it to this cluster, stop it, empty its data_dir and restart it "
                   "without bootstrap mode: name=%s address=%s",
                   member->name, member->address);
-        /* Log each such server of this turn, not only the first. */
+        /* The equality test above lets every such server in this sweep be logged, not only the
+         * first. */
         replica->admission.foreign_logged_ms = now_ms;
     }
     return true;
@@ -290,7 +297,8 @@ static bool membership_alive(struct replica *replica, const struct member *membe
     if (membership_find_server(&configuration, id) != NULL) {
         return membership_update(replica, member, endpoint);
     }
-    /* Only a connection that we have dialled shows that its certificate is a server's. */
+    /* Wait for our outgoing link, because only that link verifies that the member has a server
+     * certificate. */
     if (member->self || !peers_is_up(replica->peers, id) ||
         membership_is_banned(replica, id, now_ms) ||
         membership_is_foreign(replica, member, now_ms)) {
@@ -315,7 +323,7 @@ static bool membership_members(struct replica *replica, uint64_t now_ms)
     return false;
 }
 
-/* --- what autopilot asks for --- */
+/* --- changes that autopilot decides --- */
 
 static bool membership_promote(struct replica *replica, uint64_t now_ms)
 {
@@ -346,7 +354,7 @@ static bool membership_prune(struct replica *replica, uint64_t now_ms)
         return false;
     }
     if (member != NULL && member->status == MEMBER_FAILED) {
-        /* As in Consul, all servers count it as left from now on. */
+        /* As in Consul, mark the member as left on all servers. A later sweep then removes it. */
         membership_log(server, "attempting removal of a failed server");
         (void)membership_force_leave(replica->membership, slice_from_text(member->name), false);
         return true;
@@ -355,9 +363,9 @@ static bool membership_prune(struct replica *replica, uint64_t now_ms)
                                "removing a server that is dead or has lost its Raft log");
 }
 
-/* --- the turn --- */
+/* --- periodic work --- */
 
-/* Whether the core would take a change now. */
+/* Returns whether the Raft core can accept a configuration change now. */
 static bool membership_is_ready(const struct replica *replica)
 {
     return replica->role == RAFT_LEADER && replica->sessions.timers_term == replica->term &&
@@ -371,7 +379,7 @@ void replica_membership_turn(struct replica *replica, uint64_t now_ms)
     if (!membership_is_ready(replica)) {
         return;
     }
-    /* One change at a time; those that make quorums smaller or sounder first. */
+    /* Make at most one change. Changes that shrink or strengthen the quorum come first. */
     if (membership_remove_left(replica) || membership_members(replica, now_ms) ||
         membership_promote(replica, now_ms)) {
         return;

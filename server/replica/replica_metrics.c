@@ -1,5 +1,5 @@
-/* The replica's metrics. Gauges are read when a client asks for metrics, and before each interval
- * ends; the rest is counted as it happens. */
+/* The replica's metrics. Most gauges are updated when a client requests metrics and before each
+ * interval ends. Other metrics are recorded as events happen. */
 
 #include "server/replica/replica_internal.h"
 
@@ -72,7 +72,7 @@ void replica_metrics(struct replica *replica)
     replica_metrics_wal(replica, metrics);
 }
 
-/* Only a leader knows these, so they end with its leadership. */
+/* Only the leader can compute these gauges, so they are removed when it loses leadership. */
 static const enum metric leader_gauges[] = {
     METRIC_AUTOPILOT_HEALTHY,
     METRIC_AUTOPILOT_FAILURE_TOLERANCE,
@@ -111,7 +111,8 @@ static int follower_metric(struct metrics *metrics, enum metric_kind kind, const
     return metrics_add(metrics, kind, name, "", help);
 }
 
-/* NULL: it is not in the configuration. A slot is free again when its server has left that. */
+/* Returns the metrics slot of follower `id`, creating it if necessary, or NULL if the follower is
+ * not in the configuration. Slots of removed servers are reused. */
 static struct replica_follower *follower_of(struct replica *replica, raft_id id)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -152,7 +153,7 @@ static struct replica_follower *follower_of(struct replica *replica, raft_id id)
 
 void replica_metrics_sent(struct replica *replica, const struct raft_message *message)
 {
-    const uint64_t lost_ns = 1000000000; /* after that, an answer counts as lost */
+    const uint64_t lost_ns = 1000000000; /* a response later than this counts as lost */
     struct replica_follower *follower =
         message->type == RAFT_APPEND_REQUEST ? follower_of(replica, message->to) : NULL;
 
@@ -203,7 +204,7 @@ void replica_metrics_message(struct replica *replica, const struct raft_message 
     }
 }
 
-/* -1: Consul has no name for it. */
+/* Returns the metric that times this command, or -1 if Consul has no such metric. */
 static int replica_metrics_command(struct slice command)
 {
     static const enum metric verbs[] = {
@@ -265,7 +266,7 @@ void replica_metrics_applying(struct replica *replica, struct replica_run *run,
     run->count++;
 }
 
-/* A local client's write was applied: how long it took all in all. */
+/* Records the total duration of a local client's write, which has just been applied. */
 void replica_metrics_write(struct replica *replica, const struct replica_proposal *proposal)
 {
     struct metrics *metrics = replica->options.metrics;

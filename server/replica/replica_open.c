@@ -1,5 +1,5 @@
-/* Opening a replica: the log, the snapshots and the state, and what becomes of them when they do
- * not agree. */
+/* Opens the Raft log, the snapshots and the store at startup, and repairs or reports any
+ * inconsistency between them. */
 
 #include <assert.h>
 #include <errno.h>
@@ -34,7 +34,7 @@ static int open_store(struct replica *replica, bool *wiped, struct errmsg *err)
     return store_open(&options, &replica->store, wiped, err);
 }
 
-/* `path` has 4096 bytes, and must outlive the options. */
+/* Returns the options for the Raft log. `path` is a 4096-byte buffer that must outlive them. */
 static struct wal_options open_log_options(struct replica *replica, char *path)
 {
     const char *data_dir = replica->options.data_dir;
@@ -69,8 +69,9 @@ static int open_log(struct replica *replica, struct raft_state *state, struct er
     return 0;
 }
 
-/* A crash came after a snapshot was installed and before the log began anew behind it: do that now.
- * The log is opened again, so that the core finds it as if there had been no crash. */
+/* Resets the log to start after the newest snapshot. This is needed if the server crashed after it
+ * installed the snapshot and before it reset the log. The log is then reopened, so that the Raft
+ * core sees the same state as without the crash. */
 static int open_reset_log(struct replica *replica, struct raft_state *state, struct errmsg *err)
 {
     const struct snapshot_meta *newest = &replica->snapshots.newest;
@@ -89,8 +90,8 @@ static int open_reset_log(struct replica *replica, struct raft_state *state, str
     return open_log(replica, state, err);
 }
 
-/* Log and newest snapshot must meet without a gap. Else entries are lost, and this server has
- * forgotten what it acknowledged. */
+/* Checks that there is no gap between the newest snapshot and the log. A gap means that this server
+ * has lost entries that it acknowledged. */
 static int open_fit_log(struct replica *replica, struct raft_state *state, struct errmsg *err)
 {
     const struct snapshot_meta *newest = &replica->snapshots.newest;
@@ -122,8 +123,8 @@ static int open_fit_log(struct replica *replica, struct raft_state *state, struc
     return rc;
 }
 
-/* An operator has named the servers that remain (peers.json): they are the configuration from now
- * on. */
+/* If an operator has listed the surviving servers in peers.json, makes them the new
+ * configuration. */
 static int open_recover(struct replica *replica, struct raft_state *state, struct errmsg *err)
 {
     char path[4096];
@@ -136,11 +137,12 @@ static int open_recover(struct replica *replica, struct raft_state *state, struc
     if (rc != 0) {
         return rc;
     }
-    wal_close(replica->wal); /* Waits until it is durable. */
+    wal_close(replica->wal); /* Closing waits until the new entry is durable. */
     replica->wal = NULL;
     memset(state, 0, sizeof(*state));
     rc = open_log(replica, state, err);
-    /* The new core counts its writes from 1 again. */
+    /* The Raft core numbers its writes from 1, so forget the sequence number of the recovery
+     * write. */
     atomic_store(&replica->log.durable_sequence, 0);
     if (rc == 0) {
         rc = open_fit_log(replica, state, err);
@@ -152,9 +154,9 @@ static int open_recover(struct replica *replica, struct raft_state *state, struc
     return rc == 0 ? replica_recover_end(replica, err) : rc;
 }
 
-/* A state that is empty, or ends before the log begins, starts from the newest snapshot that can be
- * read. If there is no room for it, the server starts all the same and waits for room, as a running
- * one does: a server that does not start can neither vote nor show what is missing. */
+/* Loads the newest readable snapshot if the store is empty or ends before the log begins. If there
+ * is no space for the snapshot, the server still starts and waits for space, as a running server
+ * would. A server that refused to start could neither vote nor report the problem. */
 static int open_load_snapshot(struct replica *replica, const struct raft_state *state,
                               struct errmsg *err)
 {
@@ -181,7 +183,8 @@ static int open_load_snapshot(struct replica *replica, const struct raft_state *
             break;
         }
         if (rc == SNAPSHOT_EFULL || rc == SNAPSHOT_ENOMEM) {
-            /* Update the clock: the next try waits in proportion to how long this one took. */
+            /* Refresh the clock, because the retry delay is proportional to the duration of this
+             * attempt. */
             (void)replica_clock_ms(replica);
             replica_snapshot_wait(replica, &list[i], rc, err->text, start_ms);
             rc = SNAPSHOT_OK;
@@ -196,8 +199,8 @@ static int open_load_snapshot(struct replica *replica, const struct raft_state *
     return rc;
 }
 
-/* The state may only hold what the log holds, too. Else this server has lost part of its log, and
- * has forgotten what it acknowledged. */
+/* Checks that the store is not ahead of the log. If it is, this server has lost log entries that it
+ * acknowledged. */
 static int open_check_log(const struct replica *replica, const struct raft_state *state,
                           struct errmsg *err)
 {
@@ -213,7 +216,8 @@ static int open_check_log(const struct replica *replica, const struct raft_state
         (unsigned long long)state->last_index, (unsigned long long)replica->apply.index, dir, dir);
 }
 
-/* Takes from the newest snapshot the configurations that the log no longer holds. */
+/* Sets the initial commit index, and takes from the newest snapshot any configuration that is no
+ * longer in the log. */
 static void open_complete_state(const struct replica *replica, struct raft_state *state)
 {
     const struct snapshot_meta *newest = &replica->snapshots.newest;
@@ -239,7 +243,7 @@ static int open_core(struct replica *replica, const struct raft_state *state, st
                                    .election_ms = REPLICA_ELECTION_MS * multiplier,
                                    .heartbeat_ms = REPLICA_HEARTBEAT_MS * multiplier,
                                    .lease_ms = REPLICA_LEASE_MS * multiplier,
-                                   /* By then the others' guards are over. */
+                                   /* By this time the other servers' lease guards have expired. */
                                    .bootstrap_ms =
                                        (REPLICA_LEASE_MS + REPLICA_LOST_SPREAD_MS) * multiplier,
                                    .lost_spread_ms = REPLICA_LOST_SPREAD_MS * multiplier,
@@ -264,7 +268,8 @@ static int open_core(struct replica *replica, const struct raft_state *state, st
     return 0;
 }
 
-/* Opens everything below the core, and the core. On failure replica_free cleans up. */
+/* Opens the log, the store and the snapshots, and then creates the Raft core. After a failure,
+ * replica_free cleans up. */
 int replica_open_parts(struct replica *replica, struct errmsg *err)
 {
     struct raft_state state;
@@ -276,7 +281,7 @@ int replica_open_parts(struct replica *replica, struct errmsg *err)
         rc = open_make_dir(replica->options.data_dir, err);
     }
     if (rc == 0) {
-        rc = open_log(replica, &state, err); /* Locks the folder: the rest comes after it. */
+        rc = open_log(replica, &state, err); /* This locks the directory, so it must come first. */
     }
     if (rc == 0) {
         rc = open_store(replica, &wiped, err);

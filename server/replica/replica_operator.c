@@ -1,4 +1,4 @@
-/* What operators ask for: it goes to the leader, which does it and answers. */
+/* Forwards operator requests to the leader and executes them there. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -40,7 +40,7 @@ void replica_operate(struct replica *replica, enum replica_operation operation,
     struct replica_request *request;
 
     if (argument.size > REPLICA_OPERATE_BYTES_MAX) {
-        argument.size = REPLICA_OPERATE_BYTES_MAX; /* No server has so long a name. */
+        argument.size = REPLICA_OPERATE_BYTES_MAX; /* No server's ID or address is this long. */
     }
     request = operator_new(replica, operation, argument);
     request->done = done;
@@ -53,10 +53,11 @@ static void operator_answer_remote(struct replica *replica, raft_id from, uint64
     buffer_clear(&replica->scratch);
     message_put_operated(&replica->scratch, request, status, text);
     (void)peers_send(replica->peers, from, MESSAGE_OPERATED,
-                     buffer_slice(&replica->scratch)); /* Lost: the asker gives up by itself. */
+                     /* If the response is lost, the requester times out. */
+                     buffer_slice(&replica->scratch));
 }
 
-/* Ends it: `failure` NULL when it was done. */
+/* Reports the outcome of a request and frees it. `failure` is NULL on success. */
 static void operator_finish(struct replica *replica, struct replica_request *request,
                             const char *failure, struct slice answer)
 {
@@ -129,7 +130,7 @@ static void operator_remove(struct replica *replica, struct replica_request *req
         request->state = REQUEST_CHANGING;
         request->term = replica->term;
         request->index = index;
-    } /* Else another change is under way: the next turn tries again. */
+    } /* Otherwise another change is in progress, and the next iteration retries. */
 }
 
 static void operator_transfer(struct replica *replica, struct replica_request *request)
@@ -169,7 +170,7 @@ static void operator_health(struct replica *replica, struct replica_request *req
     struct buffer answer = {0};
 
     if (replica->autopilot.term != replica->term) {
-        return; /* Autopilot has yet to look at the servers in this term. */
+        return; /* Autopilot has not checked the servers in this term yet. */
     }
     replica_health_encode(replica, &answer);
     operator_finish(replica, request, answer.failed ? "out of memory" : NULL,
@@ -222,7 +223,7 @@ void replica_on_operate(struct replica *replica, raft_id from, struct slice payl
     }
 }
 
-/* --- on others --- */
+/* --- on followers --- */
 
 static void operator_forward(struct replica *replica, struct replica_request *request)
 {
@@ -257,7 +258,7 @@ void replica_on_operated(struct replica *replica, raft_id from, struct slice pay
         request = TAILQ_NEXT(request, entry);
     }
     if (request == NULL) {
-        return; /* It has been given up. */
+        return; /* The request has already timed out or failed. */
     }
     switch (status) {
     case MESSAGE_OK:
@@ -286,16 +287,17 @@ void replica_operator_peer_lost(struct replica *replica, raft_id id)
             continue;
         }
         if (request->operation == REPLICA_HEALTH) {
-            request->state = REQUEST_QUEUED; /* Asking twice does no harm. */
+            request->state = REQUEST_QUEUED; /* A health request is safe to repeat. */
         } else {
             operator_finish(replica, request, replica_strerror(REPLICA_ELOST), SLICE_EMPTY);
         }
     }
 }
 
-/* --- the turn --- */
+/* --- work in each event loop iteration --- */
 
-/* A change of the configuration that was proposed here. */
+/* Finishes a request when its configuration change has committed or this server has lost
+ * leadership. */
 static void operator_changing(struct replica *replica, struct replica_request *request)
 {
     if (raft_commit_index(replica->raft) >= request->index) {
@@ -313,7 +315,7 @@ static void operator_transferring(struct replica *replica, struct replica_reques
     if (replica->role != RAFT_LEADER || replica->term != request->term) {
         if (replica->leader != 0) {
             operator_finish(replica, request, NULL, SLICE_EMPTY);
-        } /* Else the target is being elected. */
+        } /* Otherwise the election of the target is still in progress. */
     } else if (raft_transfer_target(replica->raft) == 0) {
         operator_finish(replica, request, "leadership transfer timeout", SLICE_EMPTY);
     }

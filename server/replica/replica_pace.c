@@ -1,9 +1,9 @@
-/* When a busy leader sends, and to whom (docs/internals/performance.md).
+/* Decides when a busy leader sends messages to each follower (docs/internals/performance.md).
  *
- * A message costs its receiver a wake-up, a sync and a transaction, however little it holds. So the
- * leader gathers writes while a batch is on its way, and hurries only to the followers that make
- * its quorum. Reads gather likewise. To Raft all this is a network with a little delay. A leader
- * that is not busy delays nothing. */
+ * Every message costs its receiver a wake-up, a sync and a transaction, however small it is. The
+ * leader therefore collects new writes while a batch is in flight, and sends immediately only to
+ * the followers that it needs for a quorum. Reads are batched in a similar way. To Raft, this looks
+ * like a network with slightly more delay. A leader that is not busy delays nothing. */
 
 #include <stdlib.h>
 #include <sys/timerfd.h>
@@ -12,20 +12,23 @@
 #include "server/replica/replica_internal.h"
 
 enum {
-    PACE_BATCH_US_MAX = 3000, /* for which a busy leader holds a write back, to batch it */
-    PACE_BATCH_WRITES = 256,  /* are not held back at all */
-    PACE_LULL_US = 200,       /* without a new write: the answered clients are not coming back */
-    PACE_NOTICE_US_MAX = 200, /* from a commit until a busy leader has sent it to all followers */
-    PACE_ENTRIES_US = 1000,   /* followers outside the quorum get entries so much later, */
-    PACE_ROUNDS_US = 5000,    /* and the rounds of consistent reads */
-    PACE_ENTRIES_MANY = 32,   /* in one message are worth a sync: all followers get them at once */
-    PACE_BUSY_US = 400,  /* between an answer and the next write: with less, the leader is busy */
-    PACE_ANSWER_US = 12, /* to apply a write and answer its client, roughly */
-    PACE_READS_MANY = 8, /* in one question: the next reads gather until it is answered */
-    PACE_READS_US_MAX = 500, /* for which a busy server holds a read back, to batch it */
+    PACE_BATCH_US_MAX = 3000, /* longest time that a busy leader delays a write to batch it */
+    PACE_BATCH_WRITES = 256,  /* a batch with this many writes is proposed immediately */
+    PACE_LULL_US = 200,       /* stop waiting for more writes if none arrives for this long */
+    /* Longest time that a busy leader delays a new commit index for a follower. */
+    PACE_NOTICE_US_MAX = 200,
+    PACE_ENTRIES_US = 1000, /* delay of entries for followers outside the quorum */
+    /* Delay of the heartbeats for consistent reads, for followers outside the quorum. */
+    PACE_ROUNDS_US = 5000,
+    PACE_ENTRIES_MANY = 32, /* a message with this many entries is never delayed */
+    PACE_BUSY_US = 400,  /* the leader is busy if a write follows the last batch within this time */
+    PACE_ANSWER_US = 12, /* estimated time to apply a write and respond to its client */
+    /* After a request for this many reads, new reads are collected until the response arrives. */
+    PACE_READS_MANY = 8,
+    PACE_READS_US_MAX = 500, /* longest time that a busy server delays a read to batch it */
 };
 
-/* --- a timer that is finer than libuv's --- */
+/* --- a timer with finer resolution than libuv's --- */
 
 static void pace_on_timer(uv_poll_t *poll, int status, int events)
 {
@@ -56,7 +59,8 @@ int replica_pace_open(struct replica *replica, struct errmsg *err)
         return errmsg_set(err, STORE_ENOMEM, "cannot set up the event loop");
     }
     pace->poll->data = replica;
-    (void)uv_poll_start(pace->poll, UV_READABLE, pace_on_timer); /* Cannot fail after the init. */
+    /* Cannot fail after uv_poll_init. */
+    (void)uv_poll_start(pace->poll, UV_READABLE, pace_on_timer);
     return 0;
 }
 
@@ -67,8 +71,9 @@ static uint64_t pace_after(uint64_t ns, uint64_t us)
 
 /* --- batches --- */
 
-/* Writes wait while a batch is on its way. Then they wait for the clients that it has answered, as
- * long as those keep coming back. */
+/* Returns when the waiting writes should be proposed. They wait while a batch is in flight. After
+ * that, they wait for the clients of that batch to write again, as long as new writes keep
+ * arriving. */
 static uint64_t pace_batch_due_ns(const struct replica_pace *pace)
 {
     const uint64_t latest_ns = pace_after(pace->since_ns, PACE_BATCH_US_MAX);
@@ -93,7 +98,8 @@ bool replica_pace_gathers(struct replica *replica, size_t waiting)
     }
     pace->stirred_ns = waiting > pace->waiting ? now_ns : pace->stirred_ns;
     pace->waiting = waiting;
-    /* A server alone sends no messages, and its log writer batches by itself. */
+    /* A single server need not wait, because it sends no messages and its log writer does its own
+     * batching. */
     if (waiting == 0 ||
         (raft_configuration(replica->raft)->count > 1 && now_ns < pace_batch_due_ns(pace))) {
         return true;
@@ -137,14 +143,16 @@ void replica_pace_flush(struct replica *replica)
         due_ns = replica->reads.gather_until_ns;
     }
     due_ns = due_ns == UINT64_MAX ? 0 : due_ns;
-    /* While writes come in, their time moves with each: a turn too early costs less than that. */
+    /* While writes are waiting, each new one postpones the deadline. Leave an earlier timer armed,
+     * because waking up too early is cheaper than rearming it every time. */
     if (due_ns != pace->armed_ns &&
         (pace->waiting == 0 || pace->armed_ns == 0 || due_ns < pace->armed_ns)) {
         const struct itimerspec when = {
             .it_value = {(time_t)(due_ns / 1000000000), (long)(due_ns % 1000000000)}};
 
         pace->armed_ns = due_ns;
-        (void)timerfd_settime(pace->fd, TFD_TIMER_ABSTIME, &when, NULL); /* A valid time. */
+        /* Cannot fail for a valid time. */
+        (void)timerfd_settime(pace->fd, TFD_TIMER_ABSTIME, &when, NULL);
     }
 }
 
@@ -190,8 +198,8 @@ static bool pace_is_ahead(const struct replica_paced *a, const struct replica_pa
     return a->round != b->round ? a->round > b->round : a->order < b->order;
 }
 
-/* Whether the follower is among the fastest voters, who are a quorum with the leader. One that
- * falls behind loses its place with the next answer of another. */
+/* Returns whether the follower is one of the fastest voters, which form a quorum with the leader. A
+ * follower that falls behind drops out of that group as soon as another one overtakes it. */
 static bool pace_is_needed(const struct replica *replica, const struct replica_paced *follower)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);

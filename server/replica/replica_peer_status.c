@@ -1,11 +1,11 @@
-/* What the servers say of themselves, which membership cannot say: whether their log is in order,
- * whether they have a leader, and whom they would have make the first configuration of a new
- * cluster. Each tells all that it is connected to, at once when something has changed and again
- * every second, since a message may be lost with its connection.
+/* Exchanges status that gossip does not carry: whether a server is still catching up, whether it
+ * has a leader, and which server it chose to bootstrap a new cluster. Each server sends its status
+ * to all connected peers when the status changes. It also repeats the status every second, because
+ * messages can be lost.
  *
- * No two first configurations may be made that one server is in. So a server withdraws its choice
- * for REPLICA_CHOICE_MS before it makes another one, and whoever is chosen counts only on what it
- * has heard within REPLICA_PEER_STATUS_MS. */
+ * A server must never be part of two different first configurations. It therefore withdraws its
+ * choice for REPLICA_CHOICE_MS before it makes a new one, and the chosen server relies only on
+ * statuses received within the last REPLICA_PEER_STATUS_MS. */
 
 #include "server/base/duration.h"
 #include "server/base/log.h"
@@ -31,7 +31,7 @@ static struct replica_condition peer_status_condition(const struct replica *repl
 static void peer_status_send_scratch(struct replica *replica, raft_id to, uint8_t type)
 {
     if (replica->scratch.failed) {
-        return; /* No memory: it is said again. */
+        return; /* Out of memory. The status is sent again within a second. */
     }
     if (to == 0) {
         peers_send_all(replica->peers, type, buffer_slice(&replica->scratch));
@@ -40,7 +40,7 @@ static void peer_status_send_scratch(struct replica *replica, raft_id to, uint8_
     }
 }
 
-/* To one server, or to all that are connected (0). */
+/* Sends the status and vitals to server `to`, or to all connected servers if `to` is 0. */
 static void peer_status_send(struct replica *replica, raft_id to,
                              const struct message_peer_status *said)
 {
@@ -98,7 +98,7 @@ void replica_choose(struct replica *replica, raft_id id)
     replica_peer_status_turn(replica, now_ms);
 }
 
-/* --- others --- */
+/* --- other servers --- */
 
 const struct replica_peer_status *replica_peer_status_of(const struct replica *replica, raft_id id)
 {
@@ -117,8 +117,8 @@ bool replica_peer_status_is_recent(const struct replica *replica,
            replica_now_ms(replica) - peer_status->heard_ms <= REPLICA_PEER_STATUS_MS;
 }
 
-/* The slot of a server. A new server that finds none free gets the slot of the one that has been
- * silent for longest. */
+/* Returns the slot of server `id`, creating it if necessary. If all slots are in use, the server
+ * that has been silent for longest loses its slot. */
 static struct replica_peer_status *peer_status_slot(struct replica *replica, raft_id id)
 {
     struct replica_peer_status *slot = &replica->peer_statuses.list[0];
@@ -148,7 +148,8 @@ void replica_on_peer_status(struct replica *replica, raft_id from, struct slice 
         return;
     }
     if (replica_peer_status_of(replica, from) == NULL) {
-        /* What was announced to it before it had heard of us, it has ignored. */
+        /* The peer may have ignored the status that we sent before it knew of us, so send it
+         * again. */
         replica_peer_status_announce_to(replica, from);
     }
     peer_status = peer_status_slot(replica, from);
@@ -193,7 +194,8 @@ size_t replica_vitals(const struct replica *replica, struct replica_vitals *out,
     for (size_t i = 0; i < count; i++) {
         struct uuid id;
 
-        (void)uuid_parse(slice_from_text(peers[i].id), &id); /* It was made from one. */
+        /* Cannot fail, because uuid_format produced the text. */
+        (void)uuid_parse(slice_from_text(peers[i].id), &id);
         const struct replica_peer_status *peer_status =
             replica_peer_status_of(replica, peers_id(&id));
 

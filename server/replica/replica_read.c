@@ -1,6 +1,7 @@
-/* Reads: each waits until the local store holds all that was committed when the read began
- * (ReadIndex, Raft dissertation 6.4). The leader answers at once while its lease holds; a follower
- * asks it for its commit index, one message for all reads that wait at that moment. */
+/* Makes each read wait until the local store has every entry that was committed when the read began
+ * (ReadIndex, Raft dissertation 6.4). A leader with a valid lease serves default reads immediately.
+ * A follower requests the leader's commit index, using one message for all waiting reads of the
+ * same consistency mode. */
 
 #include <assert.h>
 #include <string.h>
@@ -23,7 +24,7 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
     out->known_leader = replica->leader != 0;
     out->last_contact_ms = contact_ms == UINT64_MAX ? 0 : contact_ms;
     if (replica->apply.failed) {
-        /* Entries that were committed since then are not in the state. */
+        /* Entries committed since applying began to fail are missing from the store. */
         const uint64_t failed_ms = replica_now_ms(replica) - replica->apply.failed_ms;
 
         out->last_contact_ms = failed_ms > out->last_contact_ms ? failed_ms : out->last_contact_ms;
@@ -35,14 +36,15 @@ bool replica_has_state(const struct replica *replica)
     return replica->apply.index > 0 || !replica->apply.failed;
 }
 
-/* The read is in no list any more. */
+/* Calls the read's callback. The read must not be in the waiting list. */
 static void read_finish(struct replica *replica, struct replica_read *read,
                         enum replica_error error)
 {
     struct replica_freshness freshness;
 
     read->state = READ_DONE;
-    /* Now, since the caller may read later or in a worker, and would miss a failure. */
+    /* Commit the open transaction now. The caller may read later or on a worker thread, where it
+     * would not notice a failed commit. */
     if (replica_apply_flush(replica) != STORE_OK && read->consistency != REPLICA_STALE) {
         error = REPLICA_EFULLHERE;
     }
@@ -52,14 +54,15 @@ static void read_finish(struct replica *replica, struct replica_read *read,
     }
     replica_freshness(replica, &freshness);
     if (read->consistency != REPLICA_STALE) {
-        /* The leader has just answered: the store is as fresh as its own. */
+        /* The leader has just confirmed the read, so the store is up to date. */
         freshness.known_leader = true;
         freshness.last_contact_ms = 0;
     }
     read->done(read->context, error, &freshness);
 }
 
-/* Asks the core; the answer comes through replica_read_answered, perhaps before this returns. */
+/* Requests a read index from the Raft core, and returns false if the request was refused. The
+ * result arrives through replica_read_answered, possibly before this function returns. */
 static bool read_ask_core(struct replica *replica, raft_id from, uint64_t request, bool quorum)
 {
     const struct raft_event event = {.type = RAFT_EVENT_READ,
@@ -113,7 +116,7 @@ void replica_read(struct replica *replica, struct replica_read *read,
         raft_lease_valid(replica->raft, replica_clock_ms(replica)) &&
         raft_term_at(replica->raft, replica->apply.index) == replica->term &&
         replica->apply.index == raft_commit_index(replica->raft)) {
-        /* The lease holds, and the store has all that this leader committed. */
+        /* The lease is valid, and the store has everything that this leader has committed. */
         read->consistency = consistency;
         read->done = done;
         read->context = context;
@@ -133,7 +136,8 @@ void replica_read_cancel(struct replica *replica, struct replica_read *read)
     }
 }
 
-/* Moves on the reads that were asked about in message `request`. */
+/* Updates the reads that were sent as `request`. If `ok`, they now wait for `index` to be applied.
+ * Otherwise they are queued again. */
 static void read_answer_local(struct replica *replica, uint64_t request, bool ok, raft_index index)
 {
     for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
@@ -150,7 +154,7 @@ static void read_answer_local(struct replica *replica, uint64_t request, bool ok
     }
 }
 
-/* One question for all queued reads of one kind. */
+/* Sends one request for all queued consistent reads (if `quorum`) or all queued default reads. */
 static void read_ask(struct replica *replica, bool quorum)
 {
     uint64_t request = 0;
@@ -161,7 +165,8 @@ static void read_ask(struct replica *replica, bool quorum)
          read = TAILQ_NEXT(read, entry)) {
         if (read->state == READ_QUEUED && (read->consistency == REPLICA_CONSISTENT) == quorum) {
             if (request == 0) {
-                /* Number the reads first: the core may answer while it is asked. */
+                /* Assign the upcoming request number first, because the Raft core may respond
+                 * during the call. */
                 request = replica->last_request + 1;
             }
             read->state = READ_SENT;
@@ -183,7 +188,7 @@ static void read_ask(struct replica *replica, bool quorum)
     }
     if (!asked) {
         read_answer_local(replica, request, false, 0);
-        replica->reads.dirty = false; /* Nobody can be asked now: the sweep tries again. */
+        replica->reads.dirty = false; /* The request could not be sent. The sweep retries. */
     } else if (replica->role != RAFT_LEADER || (quorum && replica->reads.token_count > 0)) {
         const uint64_t until_ns = replica_pace_gather_reads_ns(count);
 
@@ -193,8 +198,8 @@ static void read_ask(struct replica *replica, bool quorum)
     }
 }
 
-/* Answers the reads whose index is applied. Their callbacks may add and cancel reads: so each read
- * leaves the list before it is answered, and the search starts again. False: there was none. */
+/* Completes the reads whose index has been applied, and returns whether there were any. A callback
+ * may add or cancel reads, so the search restarts after each one. */
 static bool read_serve(struct replica *replica)
 {
     bool any = false;
@@ -226,7 +231,8 @@ void replica_read_turn(struct replica *replica)
         return;
     }
     if (replica->reads.gather_until_ns > uv_hrtime()) {
-        /* Ask in the loop's next pass: by then the answered clients have sent new reads. */
+        /* If reads were just served, send the request in the next event loop iteration. By then
+         * their clients may have sent new reads, which can share it. */
         if (read_serve(replica)) {
             replica->reads.gather_until_ns = 0;
             replica_wake(replica);
@@ -243,9 +249,9 @@ void replica_read_turn(struct replica *replica)
     (void)read_serve(replica);
 }
 
-/* --- answers --- */
+/* --- responses --- */
 
-/* The core's answer to read_ask_core. */
+/* Handles the Raft core's response to read_ask_core. */
 void replica_read_answered(struct replica *replica, const struct raft_read *answer)
 {
     for (size_t i = 0; i < replica->reads.token_count; i++) {
@@ -267,10 +273,11 @@ void replica_read_answered(struct replica *replica, const struct raft_read *answ
         buffer_clear(&replica->scratch);
         message_put_answer(&replica->scratch, &reply);
         (void)peers_send(replica->peers, token.from, MESSAGE_READ_AT,
-                         buffer_slice(&replica->scratch)); /* Lost: the asker asks again. */
+                         /* If the response is lost, the follower resends. */
+                         buffer_slice(&replica->scratch));
         return;
     }
-    assert(false); /* The core answers each token once. */
+    assert(false); /* The Raft core responds exactly once to each token. */
 }
 
 void replica_on_read(struct replica *replica, raft_id from, struct slice payload)
@@ -303,14 +310,14 @@ void replica_on_read_at(struct replica *replica, struct slice payload)
     }
     read_answer_local(replica, answer.request, answer.status == MESSAGE_OK, answer.index);
     if (answer.status != MESSAGE_OK) {
-        /* Do not ask again at once: wait for a new leader, or for the sweep. */
+        /* Do not retry immediately. Wait for a new leader or for the sweep. */
         replica->reads.dirty = false;
     }
 }
 
-/* --- time-outs and changes --- */
+/* --- timeouts and leader changes --- */
 
-/* What was asked of the old leader is asked of the new one. */
+/* Requeues the reads that were sent to the old leader, so that they go to the new one. */
 void replica_read_leader_changed(struct replica *replica)
 {
     for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
@@ -341,7 +348,7 @@ void replica_read_sweep(struct replica *replica, uint64_t now_ms)
             }
             if (read->state == READ_SENT && replica->role != RAFT_LEADER &&
                 duration_since_ms(read->sent_ms, now_ms) >= REPLICA_RESEND_MS) {
-                read->state = READ_QUEUED; /* The leader's answer may be lost: ask again. */
+                read->state = READ_QUEUED; /* The response may have been lost, so resend. */
             }
         }
     }

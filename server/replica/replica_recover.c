@@ -1,16 +1,16 @@
-/* Recovery when a majority of the servers is lost for good. An operator names the servers that
- * remain in raft/peers.json in data_dir, in Consul's format. At the next start that becomes the
- * configuration, as an entry at the end of the log, and the file is removed.
+/* Recovers a cluster that has permanently lost a majority of its servers. An operator lists the
+ * surviving servers in data_dir/raft/peers.json, in Consul's format. At the next start, the server
+ * appends that list to its log as a configuration entry and removes the file.
  *
- * Each server that remains does so on its own, and their logs may end with different entries. The
- * server whose log is ahead by the rule of elections (first the last entry's term counts, then the
- * index) must still win. So the new entry's term is that of the log's last one plus the same
- * distance on all servers. The distance is large, because a lost server may have used the next
- * terms for other entries.
+ * Each survivor does this independently, and their logs may differ. The server with the most
+ * up-to-date log (compared by last term, then by last index) must still win the election. All
+ * servers therefore compute the new entry's term by adding the same step to the term of their last
+ * entry. The step is large, because a lost server may have used the following terms for other
+ * entries.
  *
- * The entry is written only once: a server that was stopped before it removed the file finds the
- * entry at its next start. A second one would put its log ahead of longer ones, and what only those
- * hold would be lost. */
+ * The entry is written only once, even if the server stops before it removes the file. A second
+ * entry would put this log ahead of longer logs, and entries that only those logs hold would be
+ * lost. */
 
 #include <assert.h>
 #include <errno.h>
@@ -25,6 +25,7 @@
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
+/* Longest path of peers.json, and the largest size of that file. */
 enum { RECOVER_PATH_BYTES_MAX = 4096, RECOVER_FILE_BYTES_MAX = 64 * 1024 };
 
 static const raft_term RECOVER_TERM_STEP = 1 << 20;
@@ -47,8 +48,8 @@ static int recover_fail(struct errmsg *err, const char *path, const char *what)
     return errmsg_set(err, STORE_ECORRUPT, "recovery failed to parse %.300s: %s", path, what);
 }
 
-/* The name that the configuration in the log has for the server: all servers know that one,
- * whatever membership says now. */
+/* Writes the server's name from the previous Raft configuration to `out`, or "" if it is not listed
+ * there. All servers agree on that name, whereas their gossip data may differ. */
 static void recover_name(const struct raft_configuration *before, raft_id id, char *out,
                          size_t out_bytes)
 {
@@ -139,7 +140,7 @@ static int recover_read(const struct replica *replica, const struct raft_configu
         size = read(fd, text, RECOVER_FILE_BYTES_MAX);
     }
     if (fd >= 0) {
-        (void)close(fd); /* Only read from. */
+        (void)close(fd); /* The file was only read. */
     }
     if (size < 0) {
         free(text);
@@ -157,8 +158,8 @@ static int recover_read(const struct replica *replica, const struct raft_configu
 
 /* --- writing --- */
 
-/* Whether the log ends with the entry that this would write: the server was stopped before it
- * removed the file. */
+/* Returns whether the log already ends with the recovery entry for `wanted`. This happens if the
+ * server stopped before it removed peers.json. */
 static bool recover_is_written(const struct raft_state *state,
                                const struct raft_configuration *wanted)
 {
@@ -175,7 +176,8 @@ static bool recover_is_written(const struct raft_state *state,
     if (last->first != state->last_index ||
         last->term !=
             RECOVER_TERM_STEP + (state->run_count > 1 ? last[-1].term : state->prev_term)) {
-        /* Not a recovery's: that entry has a term of its own, far ahead of the last one. */
+        /* This is not a recovery entry, whose term would be RECOVER_TERM_STEP after the previous
+         * entry's term. */
         return false;
     }
     size = raft_configuration_encode(wanted, wanted_bytes);
@@ -257,14 +259,15 @@ int replica_recover_end(struct replica *replica, struct errmsg *err)
     if (!replica->recovery.done || !replica_recover_path(replica, path, sizeof(path))) {
         return 0;
     }
-    /* The operator has decided who votes, and there may be nobody left to catch up with. What this
-     * server promised in a log that it lost was in earlier terms. */
+    /* Allow this server to vote even if it was catching up. The operator has chosen the voters, and
+     * there may be no leader left to catch up with. Any votes in a log that this server lost belong
+     * to earlier terms. */
     rc = replica_fresh_forget(replica, err);
     if (rc != 0) {
         return rc;
     }
-    /* Sync the folder: if a power cut brought the file back, it would undo later changes of the
-     * configuration. */
+    /* Sync the directory. If the file reappeared after a power failure, it would undo later
+     * configuration changes. */
     if (unlink(path) != 0 || recover_sync_dir(replica) != 0) {
         return errmsg_set_errno(err, STORE_EIO, "failed to delete %.300s, please delete it by hand",
                                 path);
@@ -273,9 +276,9 @@ int replica_recover_end(struct replica *replica, struct errmsg *err)
     return 0;
 }
 
-/* A leader whose log is ahead replaces entries of this server's log, as far back as the applied
- * ones, and with them perhaps a configuration that was never committed. Then the operator's
- * configuration is in force. */
+/* A leader with a more recent log may overwrite any of this server's unapplied entries, including
+ * the recovery entry and an uncommitted configuration before it. Make the operator's configuration
+ * the fallback for that case. */
 void replica_recover_complete(struct replica *replica, struct raft_state *state)
 {
     const raft_index certain = replica->apply.index > 0 ? replica->apply.index : 1;

@@ -1,5 +1,5 @@
-/* Sessions and time: the leader's TTL timers, renewals on every server, and what is forgotten after
- * a while (tombstones, lock-delays). */
+/* Handles everything about sessions that depends on time: the leader's TTL timers, renewals on any
+ * server, and the removal of old tombstones and lock-delays. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -11,7 +11,7 @@
 
 #define SESSION_LOG "agent.server.session"
 
-/* --- what applying tells --- */
+/* --- callbacks from applying commands --- */
 
 static void session_on_created(void *context, const struct session *session)
 {
@@ -33,7 +33,7 @@ static void session_on_ended(void *context, const struct uuid *id, struct slice 
     session_timers_remove(replica->sessions.timers, id);
 }
 
-/* From any thread. */
+/* Logs the end of a session. May be called from any thread. */
 static void session_on_end_record(const struct uuid *id, const struct command_session_end *was)
 {
     const bool routine =
@@ -52,8 +52,8 @@ const struct command_observer replica_observer_template = {.session_created = se
                                                            .session_end_recorded =
                                                                session_on_end_record};
 
-/* A new leader cannot know when sessions were renewed last: all start in full. Called once the
- * state holds all that earlier terms committed. */
+/* Starts the timers of all sessions with their full TTL, because a new leader cannot know when they
+ * were last renewed. Call it once the store has everything that earlier terms committed. */
 void replica_session_start_timers(struct replica *replica)
 {
     const uint64_t now_ms = replica_now_ms(replica);
@@ -63,7 +63,7 @@ void replica_session_start_timers(struct replica *replica)
     int rc = store_read_begin(replica->store, &txn);
 
     if (rc != STORE_OK) {
-        return; /* timers_term is not set: tried again with the next turn. */
+        return; /* timers_term stays unset, so the next iteration retries. */
     }
     session_timers_clear(replica->sessions.timers);
     rc = session_scan_begin(&scan, &txn);
@@ -79,7 +79,7 @@ void replica_session_start_timers(struct replica *replica)
     store_read_end(&txn);
     if (rc == STORE_ENOTFOUND) {
         replica->sessions.timers_term = replica->term;
-        replica->sessions.held_ms = 0; /* They begin now. */
+        replica->sessions.held_ms = 0; /* The new timers need no extension for an earlier hold. */
         log_write(LOG_DEBUG, SESSION_LOG, "timers started: count=%zu",
                   session_timers_count(replica->sessions.timers));
     }
@@ -90,7 +90,7 @@ void replica_session_start_timers(struct replica *replica)
 struct session_expiry {
     struct replica *replica;
     struct uuid id;
-    uint64_t start_ns; /* by uv_hrtime */
+    uint64_t start_ns; /* uv_hrtime at the start, for metrics */
 };
 
 static void session_on_expiry_done(void *context, enum replica_error error,
@@ -100,7 +100,7 @@ static void session_on_expiry_done(void *context, enum replica_error error,
     struct replica *replica = expiry->replica;
 
     (void)result;
-    if (error == REPLICA_OK) { /* The apply has removed the timer. */
+    if (error == REPLICA_OK) { /* Applying the command has removed the timer. */
         metrics_time_ns(replica->options.metrics, METRIC_SESSION_TTL_INVALIDATE,
                         uv_hrtime() - expiry->start_ns);
     } else if (replica->role == RAFT_LEADER && !replica->stopping) {
@@ -111,8 +111,9 @@ static void session_on_expiry_done(void *context, enum replica_error error,
     free(expiry);
 }
 
-/* While the store is full, or a worker writes to it, nothing is applied, so renewals are not
- * answered. No session is ended then: its owner could not have renewed it. */
+/* Returns whether session expiry is suspended. While the store is full or a worker thread writes to
+ * it, nothing is applied and renewals get no response. No session may expire then, because its
+ * owner had no chance to renew it. */
 static bool session_waits(const struct replica *replica)
 {
     return replica->apply.stalled || replica->apply.held;
@@ -134,21 +135,25 @@ static bool session_hold(struct replica *replica, uint64_t now_ms)
     return false;
 }
 
-/* Borrows from `last`, which is NULL if no renewal has reached this leader. */
+/* Returns the journal evidence for an expired session. The result points into `last`, the session's
+ * last renewal, which is NULL if this leader has received none. */
 static struct journal_entry session_evidence(const struct replica *replica,
                                              const struct session_renewal *last)
 {
     struct journal_entry evidence = {0};
 
     if (last != NULL) {
-        (void)journal_decode(slice_from(last->sender, last->size), &evidence); /* Or none. */
+        /* The sender may be empty. */
+        (void)journal_decode(slice_from(last->sender, last->size), &evidence);
         evidence.since_ms = replica_wall_ms(replica, last->at_ms);
     }
     evidence.cause = JOURNAL_TTL_EXPIRED;
     return evidence;
 }
 
-/* `now_ms` is the turn's: if the process is stopped amid the turn, the next one sees the pause. */
+/* Proposes the destruction of the sessions that have expired. `now_ms` is the time at the start of
+ * replica_turn. A fresh clock reading is not used, so a pause in the middle of replica_turn cannot
+ * expire sessions before it is detected. */
 void replica_session_expire(struct replica *replica, uint64_t now_ms)
 {
     struct uuid id;
@@ -166,7 +171,8 @@ void replica_session_expire(struct replica *replica, uint64_t now_ms)
         const struct journal_entry evidence = session_evidence(replica, last);
         struct session_expiry *expiry;
 
-        (void)session_timers_expire(replica->sessions.timers, now_ms, &id); /* It is due. */
+        /* The loop condition checked that a timer is due. */
+        (void)session_timers_expire(replica->sessions.timers, now_ms, &id);
         expiry = malloc(sizeof(*expiry));
         if (expiry == NULL) {
             replica_fatal("out of memory");
@@ -199,7 +205,7 @@ uint64_t replica_session_next_ms(const struct replica *replica)
                : due_ms;
 }
 
-/* --- what is forgotten with time --- */
+/* --- reaping tombstones and lock-delays --- */
 
 static void session_on_reap_done(void *context, enum replica_error error,
                                  const struct command_result *result)
@@ -231,8 +237,8 @@ static bool session_nothing_to_reap(struct replica *replica)
     return tombstones == 0 && delays == 0 && staged == 0;
 }
 
-/* Every 30 s the leader marks how far the log was; deletions older than a mark of 15 minutes ago
- * are forgotten. */
+/* Every 30 seconds the leader records its applied index. It then proposes to reap the tombstones up
+ * to the index that it recorded 15 minutes ago. */
 void replica_session_reap(struct replica *replica)
 {
     const uint64_t now_ms = replica_now_ms(replica);
@@ -263,13 +269,13 @@ void replica_session_reap(struct replica *replica)
 
 /* --- renewals on the leader --- */
 
-/* The session's TTL is over, and the command that ends it is in the log but not committed: nobody
- * knows yet whether it will end. No code of the store's. */
+/* The session's TTL has expired, but the command that destroys the session is not committed yet, so
+ * its fate is unknown. The value differs from all store error codes. */
 enum { SESSION_EENDING = -301 };
 
-/* Restarts the session's timer if it lives; the state must be up to date. An error does not say
- * whether it lives: the client must not be told that it has ended, or it would give up a live
- * session. */
+/* Restarts the session's timer and sets `*found` to whether the session exists. The store must be
+ * up to date. After an error the session may still exist, so the caller must not report it as
+ * ended, or the client would abandon a live session. */
 static int session_touch(struct replica *replica, const struct uuid *id, struct slice sender,
                          bool *found)
 {
@@ -309,7 +315,8 @@ static void session_answer_remote(struct replica *replica,
     buffer_clear(&replica->scratch);
     message_put_answer(&replica->scratch, &answer);
     (void)peers_send(replica->peers, remote->from, MESSAGE_RENEWED,
-                     buffer_slice(&replica->scratch)); /* Lost: the asker asks again. */
+                     /* If the response is lost, the follower resends. */
+                     buffer_slice(&replica->scratch));
 }
 
 static void session_on_remote_read(void *context, enum replica_error error,
@@ -324,7 +331,8 @@ static void session_on_remote_read(void *context, enum replica_error error,
     if (error != REPLICA_OK || replica->role != RAFT_LEADER ||
         session_touch(replica, &remote->id, slice_from(remote->sender, remote->sender_size),
                       &found) != STORE_OK) {
-        session_answer_remote(replica, remote, MESSAGE_NOT_LEADER, false); /* It asks again. */
+        /* This status makes the follower resend the renewal. */
+        session_answer_remote(replica, remote, MESSAGE_NOT_LEADER, false);
     } else {
         session_answer_remote(replica, remote, MESSAGE_OK, found);
     }
@@ -344,7 +352,7 @@ void replica_on_renew(struct replica *replica, raft_id from, struct slice payloa
     struct replica_remote_renewal *remote = malloc(sizeof(*remote) + sender.size);
 
     if (remote == NULL) {
-        return; /* The asker asks again. */
+        return; /* The follower will resend the renewal. */
     }
     *remote = (struct replica_remote_renewal){
         .replica = replica, .from = from, .request = request, .id = id, .sender_size = sender.size};
@@ -355,12 +363,12 @@ void replica_on_renew(struct replica *replica, raft_id from, struct slice payloa
         return;
     }
     TAILQ_INSERT_TAIL(&replica->sessions.remote_renewals, remote, entry);
-    /* A read's conditions are what a renewal needs: this server leads now, and has all that was
-     * committed. */
+    /* A renewal needs the same guarantees as a read: this server must still be the leader and must
+     * have applied everything that is committed. */
     replica_read(replica, &remote->read, REPLICA_DEFAULT, session_on_remote_read, remote);
 }
 
-/* --- renewals of local clients --- */
+/* --- renewals from local clients --- */
 
 bool replica_session_pending(const struct replica *replica)
 {
@@ -400,7 +408,7 @@ static void session_finish(struct replica *replica, struct replica_renewal *rene
     free(renewal);
 }
 
-/* Whether this server's own state has the session. */
+/* Returns whether the session is in the local store. */
 static bool session_is_here(struct replica *replica, const struct uuid *id)
 {
     struct session session;
@@ -428,12 +436,13 @@ void replica_on_renewed(struct replica *replica, struct slice payload)
             if (answer.status == MESSAGE_OK) {
                 renewal->state = READ_WAITING;
                 renewal->found = answer.found;
-                /* The caller shows the session, whose record never changes: it waits for the
-                 * leader's state only if the session is not here yet. A server whose disk is full
-                 * may not get that state for hours. */
+                /* The caller returns the session's record, which never changes. If the record is
+                 * already in the local store, there is no need to wait for the leader's index. A
+                 * server with a full disk might not reach that index for hours. */
                 renewal->index = session_is_here(replica, &renewal->id) ? 0 : answer.index;
             } else {
-                renewal->sent_ms = replica_now_ms(replica); /* Stays sent: the sweep asks again. */
+                /* The sweep resends the renewal later. */
+                renewal->sent_ms = replica_now_ms(replica);
             }
             return;
         }
@@ -456,7 +465,7 @@ static void session_on_local_read(void *context, enum replica_error error,
         if (error != REPLICA_OK || replica->role != RAFT_LEADER ||
             session_touch(replica, &renewal->id, buffer_slice(&renewal->sender), &renewal->found) !=
                 STORE_OK) {
-            renewal->state = READ_QUEUED; /* The sweep's turn asks again. */
+            renewal->state = READ_QUEUED; /* The renewal is retried after the next sweep. */
         } else {
             renewal->index = replica->apply.index;
             renewal->state = READ_WAITING;
@@ -467,7 +476,7 @@ static void session_on_local_read(void *context, enum replica_error error,
     free(local);
 }
 
-/* On the leader a renewal waits for the same conditions as a read. */
+/* Starts a local renewal on the leader, where it waits for the same guarantees as a read. */
 static void session_ask_here(struct replica *replica, struct replica_renewal *renewal)
 {
     struct replica_remote_renewal *local = calloc(1, sizeof(*local));
@@ -514,7 +523,8 @@ void replica_session_turn(struct replica *replica)
     }
 }
 
-/* After applying: the first moments of a term, and renewals whose index is reached. */
+/* Called after applying entries. Starts the timers once a new leader has applied an entry of its
+ * own term, and completes the renewals whose index has been applied. */
 void replica_session_applied(struct replica *replica)
 {
     struct replica_renewal *next;
@@ -542,7 +552,7 @@ void replica_session_leader_changed(struct replica *replica)
     for (struct replica_renewal *renewal = TAILQ_FIRST(&replica->sessions.renewals);
          renewal != NULL; renewal = TAILQ_NEXT(renewal, entry)) {
         if (renewal->state == READ_SENT) {
-            renewal->state = READ_QUEUED; /* Renewing twice does no harm. */
+            renewal->state = READ_QUEUED; /* A renewal is safe to repeat. */
         }
     }
 }
@@ -584,7 +594,7 @@ void replica_session_stop(struct replica *replica)
 
         remote = TAILQ_FIRST(&replica->sessions.remote_renewals);
         TAILQ_REMOVE(&replica->sessions.remote_renewals, remote, entry);
-        free(remote); /* Its read was ended before. */
+        free(remote); /* replica_read_stop has already ended its read. */
     }
 }
 

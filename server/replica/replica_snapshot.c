@@ -1,6 +1,5 @@
-/* Snapshots in a running replica: taking them so that the log stays short, sending them to servers
- * that need one, and fetching and installing one. The files are server/snapshot's; workers of
- * libuv's pool do what takes long. */
+/* Takes snapshots to keep the Raft log short, sends them to servers that need one, and fetches and
+ * installs them. server/snapshot manages the files. Slow steps run in libuv's thread pool. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -15,7 +14,7 @@
 
 enum snapshot_step { SNAPSHOT_TAKE, SNAPSHOT_FINISH, SNAPSHOT_LOAD };
 
-/* What a worker does, and with what. */
+/* A job for a worker thread. */
 struct replica_snapshot_work {
     uv_work_t request;
     struct replica *replica;
@@ -27,7 +26,7 @@ struct replica_snapshot_work {
     struct snapshot_receive *receive;
     struct snapshot_meta meta;
     uint64_t start_ms;
-    uint64_t start_ns; /* by uv_hrtime, for the metrics */
+    uint64_t start_ns; /* uv_hrtime at the start, for metrics */
     int rc;
     struct errmsg err;
 };
@@ -81,7 +80,7 @@ static void snapshot_on_worked(uv_work_t *request, int status)
     free(work);
 }
 
-/* Begins work; takes `writer` and `receive`. */
+/* Starts a job on a worker thread. Takes ownership of `writer` and `receive`. */
 static void snapshot_start(struct replica *replica, enum snapshot_step step,
                            struct snapshot_writer *writer, struct snapshot_receive *receive,
                            const struct snapshot_meta *meta)
@@ -111,7 +110,7 @@ static void snapshot_start(struct replica *replica, enum snapshot_step step,
     }
 }
 
-/* --- workers of others --- */
+/* --- support for worker threads of other modules --- */
 
 void replica_store_hold(struct replica *replica)
 {
@@ -138,8 +137,8 @@ bool replica_configuration(const struct replica *replica, struct raft_configurat
 
 /* --- taking --- */
 
-/* Drops the entries that a durable snapshot holds, but for the last ones, from which servers that
- * lag behind can still be served. */
+/* Drops the log entries that the newest snapshot contains. The last trailing_logs of them are kept,
+ * so that a lagging follower can catch up without a snapshot. */
 static void snapshot_trim_log(struct replica *replica)
 {
     const raft_index trailing = replica->options.limits.trailing_logs;
@@ -153,7 +152,7 @@ static void snapshot_trim_log(struct replica *replica)
     }
     keep -= trailing;
     if (raft_compact(replica->raft, keep) != RAFT_OK) {
-        return; /* The log is not durable up to there yet: cut it after the next snapshot. */
+        return; /* The log is not durable up to that index yet. Trim it after the next snapshot. */
     }
     if (wal_trim(replica->wal, keep + 1, message) != WAL_OK) {
         log_write(LOG_WARN, SNAPSHOT_LOG, "cannot trim the log: %s", message);
@@ -195,14 +194,14 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
     if (replica->apply.index < replica->snapshots.newest.index + limits->snapshot_threshold) {
         return;
     }
-    /* A large state is not written again for the sake of a small log: else the cost of a write
-     * would grow with the state (Raft dissertation 5.1.2). */
+    /* Do not rewrite a large state just to trim a small log. Otherwise the cost per write would
+     * grow with the size of the state (Raft dissertation 5.1.2). */
     if (wal_disk_bytes(replica->wal) < replica->snapshots.newest.bytes / REPLICA_SNAPSHOT_PER_LOG) {
         return;
     }
     configuration = raft_configuration_at(replica->raft, replica->apply.index);
     if (configuration == NULL) {
-        return; /* The configuration is changing: the next look takes the snapshot. */
+        return; /* The configuration is changing. The next check takes the snapshot. */
     }
     const uint64_t start_ns = uv_hrtime();
 
@@ -217,9 +216,9 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
 
 /* --- sending --- */
 
-/* Answers with a piece of the newest snapshot. A server that asked for another one sees so by the
- * head, and begins anew. The loop may read the file: it was written not long ago, or another server
- * is being sent it, so it is in the page cache. */
+/* Responds with a chunk of the newest snapshot. If the peer requested a different snapshot, it
+ * notices that from the response's header and starts over. Reading the file on the event loop is
+ * acceptable, because the file was recently written or read and should be in the page cache. */
 void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice payload)
 {
     const struct snapshot_meta *newest = &replica->snapshots.newest;
@@ -234,7 +233,7 @@ void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice
         return;
     }
     if (newest->index == 0) {
-        return; /* The snapshot is not written yet: the other server asks again. */
+        return; /* There is no snapshot yet. The peer will repeat its request. */
     }
     if (snapshot_file_open(replica->snapshots.dir, newest, &file, &err) != SNAPSHOT_OK) {
         log_write(LOG_ERROR, SNAPSHOT_LOG, "cannot send the snapshot: %s", err.text);
@@ -256,7 +255,8 @@ void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice
         buffer_clear(&replica->scratch);
         message_put_snapshot(&replica->scratch, &answer);
         (void)peers_send(replica->peers, from, MESSAGE_SNAPSHOT_CHUNK,
-                         buffer_slice(&replica->scratch)); /* Lost: it asks again. */
+                         /* If the chunk is lost, the peer requests it again. */
+                         buffer_slice(&replica->scratch));
     }
     free(chunk);
     snapshot_file_close(&file);
@@ -288,8 +288,8 @@ static void snapshot_fetch_end(struct replica *replica)
     memset(&replica->snapshots.fetch, 0, sizeof(replica->snapshots.fetch));
 }
 
-/* As a rule there is no room for the snapshot. The core asks for it all the time, so this is logged
- * seldom. */
+/* Abandons the current fetch, which usually fails for lack of space. The Raft core keeps requesting
+ * the snapshot, so the log message is rate-limited. */
 static void snapshot_fetch_failed(struct replica *replica, const struct errmsg *err)
 {
     const uint64_t now_ms = replica_now_ms(replica);
@@ -302,7 +302,8 @@ static void snapshot_fetch_failed(struct replica *replica, const struct errmsg *
     snapshot_fetch_end(replica);
 }
 
-/* The core needs `from`'s snapshot, of `index` or later; told again and again while that is so. */
+/* Starts fetching a snapshot of at least `index` from server `from`. The Raft core repeats this
+ * request for as long as it needs the snapshot. */
 void replica_snapshot_want(struct replica *replica, raft_id from, raft_index index)
 {
     const uint64_t now_ms = replica_now_ms(replica);
@@ -321,7 +322,8 @@ void replica_snapshot_want(struct replica *replica, raft_id from, raft_index ind
     snapshot_ask(replica, now_ms);
 }
 
-/* The first piece of another snapshot than the one that is being received: begin with that one. */
+/* Prepares to receive `chunk`. If the chunk belongs to a different snapshot than the one in
+ * progress, switches to that snapshot. Returns false on failure. */
 static bool snapshot_fetch_begin(struct replica *replica, const struct message_snapshot *chunk)
 {
     struct snapshot_meta offer = {.index = chunk->index,
@@ -373,7 +375,8 @@ void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct sli
         return;
     }
     if (replica->snapshots.work != NULL) {
-        return; /* A worker is busy: ask for the last piece again, until it is not. */
+        /* A worker is busy. The request for the last chunk is repeated until it has finished. */
+        return;
     }
     receive = replica->snapshots.fetch.receive;
     replica->snapshots.fetch.receive = NULL;
@@ -383,9 +386,10 @@ void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct sli
 
 /* --- installing --- */
 
-/* The received file is checked and durable. First the core forgets the log before it, only then the
- * state is replaced: after a crash in between, the next start finds the snapshot and goes on from
- * there. Nothing is applied meanwhile. */
+/* Installs a received snapshot, which has been verified and is durable. The Raft core first
+ * discards the log up to the snapshot, and then a worker replaces the state. After a crash between
+ * the two steps, the next start finds the snapshot and completes the installation. No entry is
+ * applied in the meantime. */
 static void snapshot_finished(struct replica *replica, struct replica_snapshot_work *work)
 {
     struct raft_event event = {.type = RAFT_EVENT_SNAPSHOT_INSTALLED,
@@ -401,18 +405,20 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
         return;
     }
     if (work->meta.index >
-        replica->snapshots.newest.index) { /* Else one was taken here meanwhile. */
+        /* This server may have taken a newer snapshot in the meantime. */
+        replica->snapshots.newest.index) {
         replica->snapshots.newest = work->meta;
         wal_snapshot_synced(replica->wal, work->meta.index, work->meta.term);
     }
     if (!raft_snapshot_wanted(replica->raft, work->meta.index, work->meta.term) ||
         work->meta.index <= replica->apply.index) {
-        return; /* The log has caught up meanwhile. */
+        return; /* The log has caught up in the meantime. */
     }
     if (replica->long_work != NULL) {
-        return; /* Somebody writes to the state just now: the core will ask again. */
+        /* A worker is writing to the store. The Raft core will request the snapshot again. */
+        return;
     }
-    (void)replica_apply_flush(replica); /* Failed: the snapshot has those writes, too. */
+    (void)replica_apply_flush(replica); /* A failure is harmless: the snapshot has those writes. */
     replica_apply_hold(replica, true);
     replica_step(replica, &event, &rc);
     if (rc != RAFT_OK) {
@@ -424,7 +430,6 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
     snapshot_start(replica, SNAPSHOT_LOAD, NULL, NULL, &work->meta);
 }
 
-/* There is no room for both states: as with a restored one, the old one stays until there is. */
 void replica_snapshot_wait(struct replica *replica, const struct snapshot_meta *meta, int rc,
                            const char *why, uint64_t start_ms)
 {
@@ -467,7 +472,7 @@ static void snapshot_loaded(struct replica *replica, struct replica_snapshot_wor
     replica_bootstrap_dial(replica);
 }
 
-/* --- the turn --- */
+/* --- work in each event loop iteration --- */
 
 void replica_snapshot_turn(struct replica *replica, uint64_t now_ms)
 {
@@ -477,7 +482,7 @@ void replica_snapshot_turn(struct replica *replica, uint64_t now_ms)
     if (replica->snapshots.fetch.from != 0 &&
         duration_since_ms(replica->snapshots.fetch.asked_ms, now_ms) >= REPLICA_SNAPSHOT_ASK_MS) {
         if (replica->role == RAFT_LEADER || replica->snapshots.fetch.from != replica->leader) {
-            snapshot_fetch_end(replica); /* What was received is kept on disk. */
+            snapshot_fetch_end(replica); /* The chunks received so far stay on disk. */
         } else {
             snapshot_ask(replica, now_ms);
         }
@@ -491,7 +496,8 @@ void replica_snapshot_turn(struct replica *replica, uint64_t now_ms)
     }
 }
 
-/* Ends workers: they use what is closed next. */
+/* Cancels the snapshot job and waits for all worker threads, because they use the store, which is
+ * about to be closed. */
 void replica_snapshot_stop(struct replica *replica)
 {
     if (replica->snapshots.work != NULL) {
@@ -520,7 +526,7 @@ int replica_snapshot_open(struct replica *replica, struct errmsg *err)
     rc = snapshot_dir_open(path, &replica->snapshots.dir, err);
     if (rc == SNAPSHOT_OK) {
         rc = snapshot_prune(replica->snapshots.dir, SNAPSHOT_LIST_MAX,
-                            err); /* a crash's leftovers */
+                            err); /* Remove files left behind by a crash. */
     }
     if (rc == SNAPSHOT_OK) {
         rc = snapshot_latest(replica->snapshots.dir, &replica->snapshots.newest, err);

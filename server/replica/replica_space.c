@@ -1,10 +1,10 @@
-/* Space for the log and for the state, and what a leader does that has none.
+/* Monitors the free space for the Raft log and the store. A leader that is out of space refuses
+ * writes, even though the other servers could accept them, so it transfers leadership to a server
+ * that has space.
  *
- * It refuses writes, and would do so for as long as its disk is full, although the others could go
- * on. So it hands leadership over to a server that has space. Every server tells the others when
- * its space runs short. Short means less than twice the reserve at which a leader begins to
- * refuse: where all disks are alike no server has more, so the leader stays, and leadership does
- * not go round. */
+ * Every server tells the others when it is short of space, which means that it has less than twice
+ * the reserve at which a leader refuses writes. If all disks are about equally full, no server
+ * qualifies and the leader stays, so leadership does not keep moving between servers. */
 
 #include <stdio.h>
 #include <string.h>
@@ -14,9 +14,10 @@
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
+/* How often the delay doubles between the leadership transfers of a leader that is out of space. */
 enum { SPACE_TRIES_MAX = 6 };
 
-/* --- here --- */
+/* --- this server --- */
 
 static uint64_t space_of_log(const struct replica *replica)
 {
@@ -27,7 +28,7 @@ static uint64_t space_of_log(const struct replica *replica)
         return UINT64_MAX;
     }
     (void)snprintf(path, sizeof(path), "%s/raft", replica->options.data_dir);
-    /* If the disk cannot say, assume that there is space: the log reports when it is full. */
+    /* If statvfs fails, assume that there is space. The Raft log reports a full disk itself. */
     return statvfs(path, &disk) == 0 ? (uint64_t)disk.f_bavail * disk.f_frsize : UINT64_MAX;
 }
 
@@ -72,7 +73,7 @@ static bool space_is_full(struct replica *replica)
     return replica->space.store_full || replica->apply.failed || atomic_load(&replica->log.full);
 }
 
-/* --- elsewhere --- */
+/* --- other servers --- */
 
 bool replica_space_is_short(const struct replica *replica, raft_id id)
 {
@@ -115,7 +116,8 @@ static struct slice space_word(const struct replica *replica)
     return slice_from(replica->space.announced ? "\1" : "\0", 1);
 }
 
-/* A server that has not heard that this one is short of space may hand leadership over to it. */
+/* Tells a newly connected peer if this server is short of space, so that the peer does not transfer
+ * leadership here. */
 void replica_space_peer_up(struct replica *replica, raft_id id)
 {
     if (replica->space.announced) {
@@ -123,10 +125,10 @@ void replica_space_peer_up(struct replica *replica, raft_id id)
     }
 }
 
-/* --- the turn --- */
+/* --- periodic work --- */
 
-/* Hands leadership over. After tries that fail it waits ever longer, since no write is taken during
- * a try. */
+/* Starts a leadership transfer. The delay between attempts grows exponentially, because no writes
+ * are accepted during an attempt. */
 static void space_hand_over(struct replica *replica, uint64_t now_ms)
 {
     struct replica_space *space = &replica->space;
@@ -154,7 +156,7 @@ static void space_hand_over(struct replica *replica, uint64_t now_ms)
         space->alone_logged = true;
         break;
     default:
-        break; /* Leadership is being handed over already. */
+        break; /* A transfer is already in progress. */
     }
 }
 
@@ -165,8 +167,8 @@ void replica_space_turn(struct replica *replica, uint64_t now_ms)
 
     replica_space_check(replica, 0);
     runs_short = space->low || space_is_full(replica);
-    /* Repeat it: a message may be lost with its connection, and what was said is forgotten when the
-     * connection in the other direction ends. */
+    /* Repeat the status periodically. A message can be lost, and a peer forgets our status when its
+     * outgoing link to us closes. */
     if (runs_short != space->announced ||
         duration_since_ms(space->announced_ms, now_ms) >= REPLICA_SPACE_ANNOUNCE_MS) {
         space->announced = runs_short;

@@ -1,4 +1,5 @@
-/* Writes: from replica_propose through the leader's log to the local apply that answers them. */
+/* Carries a write from replica_propose into the leader's log, and reports its outcome once this
+ * server has applied it. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -21,9 +22,10 @@ bool replica_write_pending(const struct replica *replica)
            replica->writes.logged_count > 0;
 }
 
-/* --- taking proposals --- */
+/* --- accepting proposals --- */
 
-/* Memory that a waiting proposal takes, with its own struct: many small ones add up. */
+/* Returns the memory that a queued proposal uses. The struct is included, because it dominates for
+ * small commands. */
 static size_t write_bytes(const struct replica_proposal *proposal)
 {
     return sizeof(*proposal) + proposal->command_size;
@@ -58,7 +60,7 @@ void replica_propose(struct replica *replica, struct slice command, replica_prop
     replica_wake(replica);
 }
 
-/* The proposal is in no list any more. */
+/* Reports `error` and frees the proposal, which must not be in any list. */
 static void write_fail(struct replica_proposal *proposal, enum replica_error error)
 {
     proposal->done(proposal->context, error, NULL);
@@ -95,7 +97,7 @@ static void write_logged(struct replica *replica, struct replica_proposal *propo
 
 /* --- refusals --- */
 
-/* Why this server takes no such write. */
+/* Returns the reason why this server must refuse the command, or REPLICA_OK. */
 static enum replica_error write_refusal(struct replica *replica, struct slice command)
 {
     if (command.size > REPLICA_COMMAND_BYTES_MAX) {
@@ -108,8 +110,8 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
     if (replica->disk.helpless) {
         return REPLICA_EDISK;
     }
-    /* Only a leader refuses writes to keep space free: a follower must apply what the leader
-     * commits anyway, and does so until an apply fails. */
+    /* Only the leader refuses writes to preserve the reserve. A follower has to apply whatever the
+     * leader commits, so it refuses writes only after applying has stalled. */
     if (((replica->space.store_full && replica->role == RAFT_LEADER) || replica->apply.stalled) &&
         command_grows(command)) {
         return REPLICA_EFULL;
@@ -119,7 +121,7 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
 
 /* --- the leader --- */
 
-/* Answers every command of a remote batch. */
+/* Sends one response for all commands in a forwarded batch. */
 static void write_answer_remote(struct replica *replica, const struct replica_remote_batch *batch,
                                 enum message_status status, enum replica_error error, uint64_t term,
                                 uint64_t index)
@@ -134,7 +136,8 @@ static void write_answer_remote(struct replica *replica, const struct replica_re
     buffer_clear(&replica->scratch);
     message_put_answer(&replica->scratch, &answer);
     (void)peers_send(replica->peers, batch->from, MESSAGE_PROPOSED,
-                     buffer_slice(&replica->scratch)); /* Lost: the asker times out. */
+                     /* If the response is lost, the follower times out. */
+                     buffer_slice(&replica->scratch));
 }
 
 void replica_on_propose(struct replica *replica, raft_id from, struct slice payload)
@@ -187,12 +190,12 @@ void replica_on_propose(struct replica *replica, raft_id from, struct slice payl
     replica->writes.remote[replica->writes.remote_count++] = batch;
 }
 
-/* Adds a command to the turn's batch, stamped with this leader's clock. */
+/* Stamps a command with the leader's clock and adds it to the batch. */
 static void write_batch_add(struct replica *replica, size_t *count, char *command, size_t size)
 {
     const bool stamped = command_stamp(command, size, replica_now_ms(replica));
 
-    assert(stamped); /* It was checked to be a command. */
+    assert(stamped); /* The command was validated earlier. */
     if (command_type_of(slice_from(command, size)) == COMMAND_ATTESTED) {
         command_stamp_wall(command, wall_now_ms());
     }
@@ -200,18 +203,18 @@ static void write_batch_add(struct replica *replica, size_t *count, char *comman
         (struct raft_entry){.type = RAFT_ENTRY_COMMAND, .data = command, .size = size};
 }
 
-/* What one turn of the leader proposes. */
+/* The commands that the leader proposes in one event loop iteration. */
 struct write_turn {
     size_t count;
     size_t bytes;
     size_t remote_at; /* position of the first forwarded command */
     size_t remote_taken;
-    size_t local_at; /* and of the first local one */
+    size_t local_at; /* position of the first local command */
     size_t local_taken;
 };
 
-/* The first settings of a new cluster go into the log with the start of its first term: else a
- * client could find none, and base a check-and-set on that. */
+/* Adds the commands that start a term. A new cluster's autopilot settings and ID are included here.
+ * Otherwise a client could find the settings missing and base a check-and-set on that. */
 static void write_collect_start(struct replica *replica, struct write_turn *turn)
 {
     size_t ends[3];
@@ -235,8 +238,8 @@ static void write_collect_start(struct replica *replica, struct write_turn *turn
     }
 }
 
-/* Adds forwarded batches. A batch is answered as a whole, so it goes in as a whole or waits; the
- * first one however large it is, if only the term's start is before it. */
+/* Adds forwarded batches while they fit. A batch gets a single response, so it is never split. The
+ * first batch is added regardless of its size, unless local commands precede it. */
 static void write_collect_remote(struct replica *replica, struct write_turn *turn)
 {
     turn->remote_at = turn->count;
@@ -277,8 +280,8 @@ static void write_collect_local(struct replica *replica, struct write_turn *turn
     }
 }
 
-/* Collects the commands of the turn: first this term's start, then forwarded and local ones. Which
- * of the two come first alternates, so that neither are left out for long. */
+/* Collects the commands to propose. The commands that start the term come first. Forwarded and
+ * local commands take turns coming next, so that neither kind starves. */
 static void write_collect(struct replica *replica, struct write_turn *turn)
 {
     memset(turn, 0, sizeof(*turn));
@@ -318,9 +321,9 @@ static void write_remote_drop(struct replica *replica, size_t taken)
     }
 }
 
-/* Tells every asker where its commands are in the log: at `first`, ... of `term`, in
- * write_collect's order. The answers follow the entries on the same links, so they arrive before
- * anybody hears that the entries are committed. */
+/* Tells each proposer the term and index of its commands. The entries start at index `first`, in
+ * the order that write_collect used. The responses travel on the same links as the entries, so they
+ * arrive before a follower learns that the entries are committed. */
 static void write_accepted(struct replica *replica, const struct write_turn *turn, uint64_t term,
                            raft_index first)
 {
@@ -342,8 +345,8 @@ static void write_accepted(struct replica *replica, const struct write_turn *tur
     }
 }
 
-/* Everything gathered becomes one proposal to the core. While the disk or the quorum is far behind
- * it stays where it is, within the bounds of the queues. */
+/* Proposes the waiting commands to the Raft core as one batch. While the disk or the quorum is far
+ * behind, the commands stay in their bounded queues. */
 static void write_turn_leader(struct replica *replica)
 {
     struct write_turn turn;
@@ -365,9 +368,11 @@ static void write_turn_leader(struct replica *replica)
     assert(turn.count > 0);
     event.entries = replica->writes.batch;
     event.entry_count = turn.count;
-    replica_step(replica, &event, &rc); /* Borrows the commands for the call. */
+    replica_step(replica, &event, &rc); /* The core borrows the commands during this call. */
     if (rc != RAFT_OK) {
-        return; /* Too much is uncommitted, or leadership is handed over: it waits. */
+        /* Too many entries are uncommitted, or a leadership transfer is in progress. The commands
+         * stay queued. */
+        return;
     }
     metrics_count(replica->options.metrics, METRIC_RAFT_APPLY, turn.count);
     metrics_gauge(replica->options.metrics, METRIC_RAFT_LEADER_DISPATCH_NUM_LOGS,
@@ -375,14 +380,15 @@ static void write_turn_leader(struct replica *replica)
     write_accepted(replica, &turn, term, first);
     write_remote_drop(replica, turn.remote_taken);
     if (replica->writes.remote_count > 0 || !TAILQ_EMPTY(&replica->writes.queued)) {
-        replica_wake(replica); /* The rest goes into the next turn. */
+        replica_wake(replica); /* Propose the rest in the next iteration. */
     }
 }
 
 /* --- followers --- */
 
-/* Forwards the first `count` queued commands in one message. False: they stay queued, until the
- * link is up again or their time is over. */
+/* Forwards the first `count` queued commands to the leader in one message. Returns false if the
+ * message cannot be sent. The commands then stay queued until the link is up again or they time
+ * out. */
 static bool write_forward(struct replica *replica, uint32_t count)
 {
     struct buffer *out = &replica->scratch;
@@ -413,8 +419,8 @@ static bool write_forward(struct replica *replica, uint32_t count)
     return true;
 }
 
-/* As many commands as one turn may bring, in one message, but for those that the leader shall judge
- * by themselves. */
+/* Forwards as many queued commands as one iteration allows. They share one message, except that
+ * each command marked `alone` gets its own. */
 static void write_turn_follower(struct replica *replica)
 {
     uint32_t taken = 0;
@@ -441,9 +447,9 @@ static void write_turn_follower(struct replica *replica)
     }
 }
 
-/* The leader refuses a message as a whole. If only some of its commands deserve that (they need
- * space, where others free some), the others must not be refused with them: each is sent once more,
- * by itself. Not if the leader was only too busy. */
+/* Handles the leader's refusal of a proposal. The leader refuses a whole message even if only some
+ * of its commands are at fault, for example those that need space. Each command of a refused batch
+ * is therefore resent separately, unless the leader was merely busy. */
 static void write_refused(struct replica *replica, struct replica_proposal *proposal,
                           enum replica_error error)
 {
@@ -474,7 +480,7 @@ void replica_on_proposed(struct replica *replica, struct slice payload)
         switch (answer.status) {
         case MESSAGE_OK:
             if (answer.index + proposal->position <= replica->apply.index) {
-                /* Applied before we knew that it was ours; the answer is gone. */
+                /* The entry was applied before we knew that it was ours, so its result is lost. */
                 write_fail(proposal, REPLICA_ELOST);
             } else {
                 write_logged(replica, proposal, answer.term, answer.index + proposal->position);
@@ -490,10 +496,10 @@ void replica_on_proposed(struct replica *replica, struct slice payload)
     }
 }
 
-/* --- the turn --- */
+/* --- work in each event loop iteration --- */
 
-/* Local writes that this server must refuse by itself. What is no command must not get into the
- * log: every server would stop at it. */
+/* Fails the queued writes that this server must refuse. A malformed command must never reach the
+ * log, because every server would exit when applying it. */
 static void write_refuse_queued(struct replica *replica)
 {
     struct replica_proposal *next;
@@ -532,14 +538,15 @@ void replica_write_turn(struct replica *replica)
     }
 }
 
-/* --- answers --- */
+/* --- completing writes --- */
 
 struct replica_proposal *replica_write_at(struct replica *replica, raft_index index)
 {
     if (replica->writes.logged_count == 0) {
         return NULL;
     }
-    /* Two can wait for one index when terms changed: the entry's own is the one that counts. */
+    /* After a change of term, two proposals can wait for the same index. Only the one with the
+     * entry's term matches. */
     const raft_term term = raft_term_at(replica->raft, index);
 
     for (struct replica_proposal *proposal =
@@ -552,8 +559,8 @@ struct replica_proposal *replica_write_at(struct replica *replica, raft_index in
     return NULL;
 }
 
-/* The entry at `index` is applied and durable: takes its proposals out for replica_write_complete.
- */
+/* Moves the proposals that wait for `index` to the list for replica_write_complete. The entry at
+ * `index` has been applied, and `term` is its term. */
 void replica_write_applied(struct replica *replica, raft_index index, uint64_t term)
 {
     struct replica_proposal *next;
@@ -568,14 +575,14 @@ void replica_write_applied(struct replica *replica, raft_index index, uint64_t t
         TAILQ_REMOVE(&replica->writes.logged[write_bucket(index)], proposal, entry);
         replica->writes.logged_count--;
         if (proposal->term != term) {
-            proposal->term = 0; /* Another leader's entry stands there. */
+            proposal->term = 0; /* Another leader's entry replaced this proposal. */
         }
         TAILQ_INSERT_TAIL(&replica->writes.completed, proposal, entry);
     }
 }
 
-/* A snapshot has taken the place of the entries up to `last`: what became of proposals there is not
- * known here. */
+/* Fails the proposals up to index `last`. A snapshot has replaced those entries, so their outcome
+ * is unknown here. */
 void replica_write_skipped(struct replica *replica, raft_index last)
 {
     struct replica_proposal *next;
@@ -611,12 +618,12 @@ void replica_write_complete(struct replica *replica)
     }
 }
 
-/* --- time-outs and changes --- */
+/* --- timeouts and leader changes --- */
 
 void replica_write_leader_changed(struct replica *replica)
 {
-    /* Forwarded commands that did not reach the log have not happened: their askers may try again.
-     */
+    /* Forwarded commands that never reached the log had no effect, so their senders may retry
+     * them. */
     if (replica->role != RAFT_LEADER) {
         for (size_t i = 0; i < replica->writes.remote_count; i++) {
             write_answer_remote(replica, &replica->writes.remote[i], MESSAGE_NOT_LEADER, REPLICA_OK,
@@ -626,12 +633,13 @@ void replica_write_leader_changed(struct replica *replica)
         buffer_clear(&replica->writes.remote_bytes);
         replica->writes.start_pending = false;
     }
-    /* Ours that were under way to the old leader may or may not be in its log: it will say, if it
-     * lives. */
+    /* Commands that we forwarded to the old leader may or may not be in its log. The sweep gives
+     * that leader some time to respond before it fails them. */
     replica->writes.leader_changed_ms = replica_now_ms(replica);
 }
 
-/* The link to or from `id` is gone, and with it what was under way to it, or its answers. */
+/* Fails the proposals that were forwarded to server `id`. A link to or from that server has closed,
+ * so the proposals or their responses may be lost. */
 void replica_write_peer_lost(struct replica *replica, raft_id id)
 {
     struct replica_proposal *next;

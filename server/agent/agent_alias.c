@@ -98,7 +98,7 @@ static void alias_conclude(struct agent_check *check, struct alias_verdict *verd
         buffer_append_text(&verdict->output, "No checks found.");
     }
     if (verdict->output.failed) {
-        log_write(LOG_ERROR, "agent", "cannot judge an alias check: check=%s error=\"%s\"",
+        log_write(LOG_ERROR, "agent", "failed to evaluate an alias check: check=%s error=\"%s\"",
                   check->id, "out of memory");
         return;
     }
@@ -146,8 +146,9 @@ static void alias_on_done(void *context, const char *failure)
         assert(check->magic == AGENT_CHECK_MAGIC);
         check->alias_fetch = NULL;
         if (failure != NULL) {
-            log_write(LOG_ERROR, "agent", "cannot judge an alias check: check=%s error=\"%s\"",
-                      check->id, failure);
+            log_write(LOG_ERROR, "agent",
+                      "failed to evaluate an alias check: check=%s error=\"%s\"", check->id,
+                      failure);
         } else {
             if (check->spec.alias_service.size > 0 && !fetch->found) {
                 alias_add_missing(check, &fetch->verdict);

@@ -137,7 +137,9 @@ void agent_service_note_foreign(struct agent *agent, struct slice id)
     if (service == NULL) {
         return; /* No memory: the next comparison finds it again. */
     }
-    log_write(LOG_INFO, "agent", "Deregistering unknown service of this node: service=%s",
+    log_write(LOG_INFO, "agent",
+              "Removing a service from the catalog because it is not registered with this agent: "
+              "service=%s",
               service->id);
     service->deleted = true;
     service->sync.seen = true;
@@ -151,7 +153,10 @@ void agent_check_note_foreign(struct agent *agent, struct slice id)
     if (check == NULL) {
         return; /* No memory: the next comparison finds it again. */
     }
-    log_write(LOG_INFO, "agent", "Deregistering unknown check of this node: check=%s", check->id);
+    log_write(
+        LOG_INFO, "agent",
+        "Removing a check from the catalog because it is not registered with this agent: check=%s",
+        check->id);
     check->deleted = true;
     check->sync.seen = true;
     agent_sync_note(agent, &check->sync, AGENT_SYNC_DIRTY);

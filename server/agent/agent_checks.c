@@ -377,8 +377,8 @@ void agent_reap(struct agent *agent)
             continue;
         }
         log_write(LOG_INFO, "agent",
-                  "Deregistered service, its check has been critical for too long: service=%s "
-                  "check=%s",
+                  "Deregistered service because its check was critical for longer than "
+                  "deregister_critical_service_after: service=%s check=%s",
                   service->id, check->id);
         agent_service_remove(agent, service); /* This took checks out of the list: begin again. */
         i = 0;

@@ -46,7 +46,7 @@ void agent_load_service(void *context, const json_t *document)
     const char *id = json_string_value(json_object_get(json, "ID"));
 
     if (id == NULL) {
-        log_write(LOG_ERROR, "agent", "skipping a kept service: it has no ID");
+        log_write(LOG_ERROR, "agent", "skipping a service saved in data_dir: it has no ID");
         return;
     }
     if (agent_service_find(agent, slice_from_text(id)) != NULL) {
@@ -54,7 +54,7 @@ void agent_load_service(void *context, const json_t *document)
         return; /* The configuration's definition wins. */
     }
     if (agent_service_add(&input, json, AGENT_ORIGIN_FILE) != AGENT_OK) {
-        log_write(LOG_ERROR, "agent", "skipping the kept service %s: %s", id, err.text);
+        log_write(LOG_ERROR, "agent", "skipping service %s saved in data_dir: %s", id, err.text);
     }
 }
 
@@ -68,7 +68,7 @@ void agent_load_check(void *context, const json_t *document)
     struct agent_check_definition spec;
 
     if (id == NULL) {
-        log_write(LOG_ERROR, "agent", "skipping a kept check: it has no CheckID");
+        log_write(LOG_ERROR, "agent", "skipping a check saved in data_dir: it has no CheckID");
         return;
     }
     if (agent_check_find(agent, slice_from_text(id)) != NULL) {
@@ -91,7 +91,7 @@ void agent_load_check(void *context, const json_t *document)
         rc = agent_check_add_json(agent, NULL, json, AGENT_ORIGIN_FILE, false, false, &err);
     }
     if (rc != AGENT_OK) {
-        log_write(LOG_ERROR, "agent", "skipping the kept check %s: %s", id, err.text);
+        log_write(LOG_ERROR, "agent", "skipping check %s saved in data_dir: %s", id, err.text);
         return;
     }
     struct agent_check *check = agent_check_find(agent, slice_from_text(id));
@@ -129,7 +129,9 @@ void agent_load_state(void *context, const json_t *document)
     struct agent_check *check = id == NULL ? NULL : agent_check_find(agent, slice_from_text(id));
 
     if (id == NULL || status == NULL || output == NULL) {
-        log_write(LOG_ERROR, "agent", "skipping the kept state of a check: it is not whole");
+        log_write(
+            LOG_ERROR, "agent",
+            "skipping a TTL check state saved in data_dir: CheckID, Status or Output is missing");
         return;
     }
     if (check == NULL || check->type != AGENT_CHECK_TTL || time(NULL) >= expires) {
@@ -222,7 +224,10 @@ int agent_reload(struct agent *agent, const struct config *config, struct errmsg
     }
     rc = agent_apply_config(agent, config, err);
     if (rc != AGENT_OK && agent_apply_config(agent, agent->config, &cause) != AGENT_OK) {
-        log_write(LOG_ERROR, "agent", "cannot go back to what was defined before: %s", cause.text);
+        log_write(LOG_ERROR, "agent",
+                  "the reload failed, and the previous service and check definitions could not be "
+                  "restored; fix the configuration and reload again: %s",
+                  cause.text);
         return rc; /* Some stale marks may be wrong: remove nothing. */
     }
     for (size_t i = agent->check_count; i > 0; i--) {

@@ -90,7 +90,7 @@ int agent_check_add(struct agent *agent, const struct agent_check_input *input, 
 
     if (input->id.size == 0 || !agent_id_is_kept(input->id)) {
         return errmsg_set(err, AGENT_EINTERNAL,
-                          "CheckID missing, longer than %d bytes or with a NUL in it",
+                          "CheckID is missing, is longer than %d bytes, or contains a NUL byte",
                           AGENT_ID_BYTES_MAX);
     }
     found = agent_check_find_any(agent, input->id) != NULL;
@@ -342,7 +342,7 @@ int agent_service_add(struct agent_service_input *input, const json_t *json,
     input->id = input->spec.common.id.size > 0 ? input->spec.common.id : input->spec.common.name;
     if (!agent_id_is_kept(input->id) || !agent_id_is_kept(input->spec.common.name)) {
         return errmsg_set(input->err, AGENT_EINVAL,
-                          "service ID or name longer than %d bytes or with a NUL in it",
+                          "service ID or name is longer than %d bytes or contains a NUL byte",
                           AGENT_ID_BYTES_MAX);
     }
     if (agent_service_find_any(input->agent, input->id) == NULL &&

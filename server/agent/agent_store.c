@@ -112,7 +112,9 @@ static void agent_store_on_done(uv_work_t *work, int status)
 
     (void)status; /* Never cancelled. */
     if (job->failed_errno != 0) {
-        log_write(LOG_ERROR, "agent", "failed to keep a registration in %s/%s/%s: %s",
+        log_write(LOG_ERROR, "agent",
+                  "failed to update the saved registration %s/%s/%s; the change will be lost at "
+                  "the next restart: %s",
                   store->data_dir, folder_names[job->folder], job->name,
                   strerror(job->failed_errno));
     }
@@ -170,8 +172,8 @@ int agent_store_new(uv_loop_t *loop, const char *data_dir, void (*on_written)(vo
         } else if (mkdir(path, 0700) == 0 || errno == EEXIST) {
             continue;
         }
-        const int rc =
-            errmsg_set_errno(err, AGENT_EINTERNAL, "create %s/%s", data_dir, folder_names[folder]);
+        const int rc = errmsg_set_errno(err, AGENT_EINTERNAL, "cannot create directory %s/%s",
+                                        data_dir, folder_names[folder]);
         agent_store_destroy(store);
         return rc;
     }
@@ -204,7 +206,7 @@ static json_t *agent_store_read(const char *path, char *problem, size_t problem_
         return NULL;
     }
     if (!S_ISREG(status.st_mode) || status.st_size > AGENT_STORE_FILE_BYTES_MAX) {
-        (void)snprintf(problem, problem_bytes, "no file of ours: not regular, or too large");
+        (void)snprintf(problem, problem_bytes, "not a regular file, or too large");
         return NULL;
     }
     json_t *document = json_load_file(path, 0, &error);
@@ -254,7 +256,9 @@ static void agent_store_adopt(const struct agent_store *store, enum agent_store_
 
     agent_store_name(id, name);
     if (id.size > 0 && agent_store_path(store, folder, name, ours) && rename(path, ours) != 0) {
-        log_write(LOG_ERROR, "agent", "cannot rename %s: %s", path, strerror(errno));
+        log_write(LOG_ERROR, "agent",
+                  "failed to rename the registration file %s that Consul wrote: %s", path,
+                  strerror(errno));
     }
 }
 
@@ -275,7 +279,7 @@ int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
     }
     for (int i = 0; i < count; i++) {
         char path[AGENT_STORE_PATH_BYTES_MAX];
-        char problem[256] = "name too long, or too many files";
+        char problem[256] = "the path is too long, or the directory has too many files";
         json_t *document = NULL;
 
         if (i < AGENT_STORE_FILES_MAX &&
@@ -283,8 +287,8 @@ int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
             document = agent_store_read(path, problem, sizeof(problem));
         }
         if (document == NULL) {
-            log_write(LOG_ERROR, "agent", "skipping %s/%s: %s", folder_path, entries[i]->d_name,
-                      problem);
+            log_write(LOG_ERROR, "agent", "skipping the saved registration %s/%s: %s", folder_path,
+                      entries[i]->d_name, problem);
         } else {
             agent_store_adopt(store, folder, path, document);
             visit(context, document);
@@ -354,10 +358,11 @@ static void agent_store_queue(struct agent_store *store, enum agent_store_folder
         job = agent_store_append(store, folder, name);
     }
     if (!fits || job == NULL) {
-        log_write(LOG_ERROR, "agent",
-                  "failed to keep a registration in %s/%s/%s: too large, no memory, or too many "
-                  "wait for the disk",
-                  store->data_dir, folder_names[folder], name);
+        log_write(
+            LOG_ERROR, "agent",
+            "failed to update the saved registration %s/%s/%s; the change will be lost at the next "
+            "restart: it is too large, memory ran out, or too many disk writes are pending",
+            store->data_dir, folder_names[folder], name);
         free(text);
         return;
     }
@@ -374,7 +379,7 @@ void agent_store_put(struct agent_store *store, enum agent_store_folder folder, 
     char *text = json_dumps(document, JSON_COMPACT);
 
     if (text == NULL) {
-        log_write(LOG_ERROR, "agent", "failed to keep a registration: out of memory");
+        log_write(LOG_ERROR, "agent", "failed to save a registration to disk: out of memory");
         return;
     }
     agent_store_queue(store, folder, id, text);

@@ -100,9 +100,10 @@ static void reconcile_on_difference(void *context, enum catalog_member_status st
     static const char *const texts[] = {
         [CATALOG_MEMBER_ALIVE] = "alive, marking health passing",
         [CATALOG_MEMBER_FAILED] = "failed, marking health critical",
-        [CATALOG_MEMBER_GONE] = "gone, removing what nobody checks any more",
-        [CATALOG_MEMBER_SILENT] = "failed, marking health critical; its sessions live on for now",
-        [CATALOG_MEMBER_REMOVED] = "gone, removing it with its sessions",
+        [CATALOG_MEMBER_GONE] = "gone, removing its services and checks",
+        [CATALOG_MEMBER_SILENT] = "failed, marking health critical; session_check_grace delays the "
+                                  "invalidation of its sessions",
+        [CATALOG_MEMBER_REMOVED] = "gone, removing its node and invalidating its sessions",
     };
 
     log_write(LOG_INFO, "agent.leader", "member %.*s is %s", (int)name.size, name.data,

@@ -365,7 +365,8 @@ static void what_the_catalog_would_refuse_is_refused_at_once(void **state)
     must_register_service(fixture, text);
     (void)snprintf(text, sizeof(text), "{\"Name\":\"%0*d\"}", AGENT_ID_BYTES_MAX + 1, 1);
     assert_int_equal(register_service(fixture, text, &err), AGENT_EINVAL);
-    assert_string_equal(err.text, "service ID or name longer than 1024 bytes or with a NUL in it");
+    assert_string_equal(err.text,
+                        "service ID or name is longer than 1024 bytes or contains a NUL byte");
 }
 
 static void what_the_catalog_has_beyond_ours_goes(void **state)

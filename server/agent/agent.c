@@ -1,4 +1,4 @@
-/* The agent's life. */
+/* Creates, configures and frees the agent. */
 
 #include "server/agent/agent.h"
 #include "server/base/random.h"
@@ -30,11 +30,11 @@ static void agent_start_timer(struct agent *agent, uv_timer_t *timer, uv_timer_c
                               uint64_t first_ms, uint64_t repeat_ms)
 {
     int rc = uv_timer_init(agent->loop, timer);
-    assert(rc == 0); /* Cannot fail. */
+    assert(rc == 0); /* uv_timer_init() cannot fail. */
     timer->data = agent;
     agent->handles_open++;
     rc = uv_timer_start(timer, callback, first_ms, repeat_ms);
-    assert(rc == 0); /* Fails for closing handles only. */
+    assert(rc == 0); /* uv_timer_start() fails only for a closing handle. */
     (void)rc;
 }
 
@@ -49,7 +49,8 @@ void agent_set_config(struct agent *agent, const struct config *config)
                                             .local = config->reloadable.local_script_checks};
 }
 
-/* Until they have run, checks are as the catalog has them from before the restart. */
+/* Marks the checks as having no result yet. Until a check runs, it takes the status that the
+ * catalog recorded before the restart. */
 static void agent_await_results(struct agent *agent)
 {
     for (size_t i = 0; i < agent->check_count; i++) {

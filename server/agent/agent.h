@@ -1,10 +1,11 @@
 #ifndef SERVER_AGENT_AGENT_H
 #define SERVER_AGENT_AGENT_H
 
-/* The agent: services and checks that local clients and the configuration registered here. It runs
- * the checks, and keeps the cluster's catalog in line: it sends changes at once, tries again when
- * that fails, and compares everything about every minute. What clients registered survives a
- * restart in data_dir/services and data_dir/checks. The agent registers its own node, too. */
+/* The agent manages the services and checks that local clients and the configuration register on
+ * this node. It runs the checks and keeps the catalog in sync, including the node's own record. It
+ * sends changes immediately, retries failed writes, and compares all records about once a minute.
+ * Registrations from clients are saved in data_dir/services and data_dir/checks, so they survive a
+ * restart. */
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -20,96 +21,108 @@
 
 struct agent;
 
-/* Where agent_catalog's fetch puts what the catalog has under one node: its record, if the node is
- * there, then its services, then its checks, all in one turn of the loop. Records are borrowed for
- * the call. */
+/* The callbacks through which agent_catalog.fetch delivers the catalog's records for one node. The
+ * node record comes first, if the node exists, followed by its services and then its checks. All
+ * calls happen in one event loop iteration, and each record is borrowed for its call. */
 struct agent_catalog_reader {
-    struct slice token; /* whose rights say what is told; borrowed for the call of fetch */
+    struct slice token; /* ACL token for the read; borrowed for the call to fetch */
     void *context;
     void (*on_node)(void *context, const struct catalog_node *node);
     void (*on_service)(void *context, const struct catalog_service *service);
     void (*on_check)(void *context, const struct catalog_check *check);
-    /* The last call, and the only one that always comes. `failure`: NULL, or why the answer is not
-     * whole. */
+    /* Always called, and always last. `failure` is NULL on success, or the reason why the records
+     * are incomplete. */
     void (*on_done)(void *context, const char *failure);
 };
 
-/* `error` is 0 and `result` tells whether the catalog took it, or `error` says why nobody knows;
- * then the agent sends it again later. */
+/* Reports the end of a write to the catalog. If `error` is 0, `result` says whether the catalog
+ * accepted the write. Otherwise the outcome is unknown, and the agent retries later. */
 typedef void (*agent_catalog_done)(void *context, int error, const struct command_result *result);
 
-enum { AGENT_PROPOSALS_MAX = 4 }; /* writes to the catalog in flight */
+enum { AGENT_PROPOSALS_MAX = 4 }; /* Maximum number of an agent's catalog writes in flight. */
 
-/* The way to the cluster's catalog: a server's own replica, or a server that a client agent asks.
- * All on the loop. Each call is answered exactly once, even after agent_free; what it is given is
- * borrowed for the call. */
+/* The agent's interface to the catalog. A server implements it with its own replica, and a client
+ * agent with requests to a server. All calls and callbacks happen on the event loop. Each call must
+ * be completed exactly once, even after agent_free(). Arguments are borrowed for the call. */
 struct agent_catalog {
-    void *context; /* first argument of all */
-    /* `stale`: an answer of any age will do. It may come before the call returns. */
+    void *context; /* passed as the first argument to each function */
+    /* Reads the records of `node`. If `stale` is set, data of any age is acceptable. The reader may
+     * be called before fetch returns. */
     void (*fetch)(void *context, struct slice node, bool stale,
                   const struct agent_catalog_reader *reader);
-    /* The two writes are answered later, never from inside the call; with COMMAND_DENIED if the
-     * token lacks a right. */
+    /* Registers a node, service or checks. This function and send_deregister never call `done`
+     * before they return. The result is COMMAND_DENIED if the token lacks a permission. */
     void (*send_register)(void *owner, struct slice token,
                           const struct catalog_registration *registration, agent_catalog_done done,
                           void *context);
-    /* Takes out a service with its checks, or a check; the other id is empty. */
+    /* Removes either a service with its checks, or a single check. The unused id is empty. */
     void (*send_deregister)(void *owner, struct slice token, struct slice node,
                             struct slice service_id, struct slice check_id, agent_catalog_done done,
                             void *context);
-    /* Of the write that has just ended, for the log. */
+    /* Describes the error of the write that has just ended, for the log. */
     const char *(*strerror)(void *context, int error);
 };
 
-/* All borrowed until agent_free has returned; the loop must run once more after that. */
+/* Options for agent_new(). Everything is borrowed until agent_free() returns. The event loop must
+ * run once more after that. */
 struct agent_options {
     uv_loop_t *loop;
-    /* Names the node, limits checks, defines services; without data_dir nothing is kept on disk. */
+    /* Supplies the node's name, the check settings and the service definitions. If it has no
+     * data_dir, nothing is saved to disk. */
     const struct config *config;
     const char *node_id;
-    uint64_t open_files; /* limit for scripts of checks; 0: ours */
-    /* enable_agent_tls_for_checks: where the context of HTTPS checks is; else NULL. */
+    uint64_t open_files; /* open file limit for check scripts, or 0 to inherit this process's */
+    /* If enable_agent_tls_for_checks is set, points to the agent's current TLS context, which HTTPS
+     * checks then use. Otherwise NULL. */
     struct tls_context *const *tls;
     struct agent_catalog catalog;
-    /* On the loop: the catalog has what is true of this node now, see agent_settle. May be NULL. */
+    /* Called on the event loop once the catalog has the current state of this node; see
+     * agent_settle(). May be NULL. */
     void (*on_settled)(void *context);
     void *context;
 };
 
-/* Loads what was kept on disk and the configuration's definitions; starts checks and
- * synchronisation. */
+/* Loads the definitions from the configuration and from data_dir, and starts the checks and the
+ * catalog sync. Returns AGENT_OK and stores the agent in `out`; the caller frees it with
+ * agent_free(). Returns an agent_error and fills `err` if a configured definition is invalid or
+ * data_dir cannot be used. */
 int agent_new(const struct agent_options *options, struct agent **out, struct errmsg *err);
+/* Stops all checks, wakes all waiters and frees the agent without deregistering anything. The event
+ * loop must keep running to finish pending disk writes and release the memory. Accepts NULL. */
 void agent_free(struct agent *agent);
 
-/* How many members the cluster has: the more, the rarer are full comparisons, so that the servers'
- * work for them does not grow with it. */
+/* Sets the number of cluster members. Full comparisons become less frequent as the cluster grows,
+ * which limits the load on the servers. */
 void agent_cluster_size(struct agent *agent, size_t members);
 
-/* The agent was cut off from the catalog, and is not any more: what that has of this node may be
- * long past. Runs all checks and compares everything at once; options.on_settled comes when the
- * catalog has the results. So it is after agent_new. */
+/* Runs all checks and compares all records immediately, and calls options.on_settled once the
+ * catalog has the results. Call it when the agent reconnects after being cut off, because the
+ * catalog's view of this node may be very old. agent_new() calls it too. */
 void agent_settle(struct agent *agent);
-/* Whether on_settled has come since then. */
+/* Returns whether the most recent agent_settle() has completed. */
 bool agent_is_settled(const struct agent *agent);
 
-/* The node leaves the cluster, and others take it out of the catalog: the agent writes nothing
- * there any more. */
+/* Permanently stops all writes to the catalog. Call it when the node leaves the cluster, because
+ * the leader then removes the node from the catalog. */
 void agent_retire(struct agent *agent);
-/* Somebody else may have changed what the catalog has of this node: the agent compares it soon. */
+/* Schedules a full comparison as soon as possible. Call it when someone else may have changed this
+ * node's records in the catalog. */
 void agent_catalog_changed(struct agent *agent);
-/* There is a new leader, which may not have what was sent to the last one: the same, but not at the
- * same moment as all other agents. */
+/* Schedules a full comparison, because a new leader may lack writes that were sent to the previous
+ * one. A random delay keeps the agents from all comparing at once. */
 void agent_leader_changed(struct agent *agent);
 
-/* Replaces the definitions of the last configuration by those of `config` (SIGHUP). Clients'
- * registrations stay, except where the configuration defines the same id. On failure the
- * definitions of options->config hold again: they must be those that were applied last. */
+/* Replaces the services and checks of the previous configuration with those of `config` (SIGHUP).
+ * Registrations from clients remain, unless `config` defines the same id. Returns AGENT_OK, or an
+ * agent_error with a message in `err`. On failure the agent restores the definitions in
+ * options->config, so that must still hold the last configuration that was applied. */
 int agent_reload(struct agent *agent, const struct config *config, struct errmsg *err);
 
-/* Appends a line for each service and check of the configuration that an agent would refuse. */
+/* Validates the services and checks in `config` without applying them. Appends one line to
+ * `problems` for each invalid definition. */
 void agent_examine_config(const struct config *config, struct buffer *problems);
 
-/* Errors with a status for HTTP. */
+/* The agent's error codes. Each corresponds to an HTTP status. */
 enum agent_error {
     AGENT_OK = 0,
     AGENT_EINVAL = -301,    /* 400 */
@@ -118,84 +131,118 @@ enum agent_error {
     AGENT_EDENIED = -304,   /* 403 */
 };
 
-/* --- what clients ask for --- */
+/* --- client requests --- */
 
-/* Who asks for a change. Where one is taken, NULL stands for the agent itself, which may do all. */
+/* The client that requests a change. Functions that take a client accept NULL to mean the agent
+ * itself, which has all permissions. */
 struct agent_client {
     const struct caller *caller;
-    struct slice token; /* goes to the catalog with what is registered; empty: the default one */
+    /* Token used to write the registration to the catalog, or empty for the default token. */
+    struct slice token;
 };
 
-/* `definition` is the parsed body of the request, borrowed. Each returns AGENT_OK or an agent_error
- * with Consul's text in `err`. `replace_checks`: the service's checks that are not in the
- * definition go. */
+/* Adds or replaces a service and its checks. `definition` is the parsed request body and is
+ * borrowed for the call. If `replace_checks` is set, existing checks of the service that are
+ * missing from the definition are removed. Returns AGENT_OK, or AGENT_EINVAL, AGENT_EDENIED or
+ * AGENT_EINTERNAL with Consul's message in `err`. */
 int agent_service_register(struct agent *agent, const struct agent_client *client,
                            const json_t *definition, bool replace_checks, struct errmsg *err);
+/* Removes a service and its checks. An unknown id succeeds for an unrestricted client and is
+ * AGENT_EINTERNAL for other clients. Returns AGENT_OK, or AGENT_EDENIED or AGENT_EINTERNAL with
+ * Consul's message in `err`. */
 int agent_service_deregister(struct agent *agent, const struct agent_client *client,
                              struct slice id, struct errmsg *err);
+/* Adds or replaces a check. `definition` is the parsed request body and is borrowed for the call. A
+ * replaced check retains its status and output. Returns AGENT_OK, or AGENT_EINVAL, AGENT_EDENIED or
+ * AGENT_EINTERNAL with Consul's message in `err`. */
 int agent_check_register(struct agent *agent, const struct agent_client *client,
                          const json_t *definition, struct errmsg *err);
+/* Removes a check. An unknown id succeeds for an unrestricted client and is AGENT_EINTERNAL for
+ * other clients. Returns AGENT_OK, or AGENT_EDENIED or AGENT_EINTERNAL with Consul's message in
+ * `err`. */
 int agent_check_deregister(struct agent *agent, const struct agent_client *client, struct slice id,
                            struct errmsg *err);
-/* Whether it is one of the three that clients may name. In configuration files Consul takes any,
- * and some packages write others: the first run of the check sets it right. */
+/* Returns whether `status` is "passing", "warning" or "critical", the only values that clients may
+ * send. Configuration files are exempt: Consul accepts any status there, some packages rely on
+ * that, and the check's first run corrects it. */
 bool agent_status_valid(struct slice status);
+/* Sets the status and output of a TTL check and restarts its TTL. `output` is copied and is
+ * truncated to the check's limit. Returns AGENT_OK, AGENT_EDENIED, or AGENT_EINTERNAL if there is
+ * no such TTL check. Errors put Consul's message in `err`. */
 int agent_check_update_ttl(struct agent *agent, const struct agent_client *client,
                            struct slice check_id, const char *status, struct slice output,
                            struct errmsg *err);
+/* Turns maintenance mode on or off for a service by adding or removing a critical check. `reason`
+ * is copied and may be empty. Enabling it again does not change the reason. Returns AGENT_OK, or an
+ * agent_error with Consul's message in `err`. An unknown service is AGENT_ENOTFOUND for an
+ * unrestricted client. */
 int agent_service_maintenance(struct agent *agent, const struct agent_client *client,
                               struct slice service_id, bool enable, struct slice reason,
                               struct errmsg *err);
+/* Turns maintenance mode on or off for the node by adding or removing a critical check. `reason` is
+ * copied and may be empty. The caller must have checked the client's permissions. Returns AGENT_OK,
+ * or AGENT_EINTERNAL with a message in `err` if the check cannot be added. */
 int agent_node_maintenance(struct agent *agent, const struct agent_client *client, bool enable,
                            struct slice reason, struct errmsg *err);
 
-/* --- what is registered --- */
+/* --- registered services and checks --- */
 
-/* Valid until the next change. */
+/* A registered service, owned by the agent. A pointer to it is valid until the registrations next
+ * change. */
 struct agent_service;
 
-/* The next service in order of id; `*position` starts at 0. NULL: there is no other. */
+/* Iterates over the services in order of id. Set `*position` to 0 before the first call. Returns
+ * NULL after the last service. */
 const struct agent_service *agent_service_next(const struct agent *agent, size_t *position);
-/* NULL: there is none. */
+/* Returns the service with this id, or NULL if there is none. The agent owns the result. */
 struct agent_service *agent_service_find(const struct agent *agent, struct slice id);
-/* As the catalog has it. */
+/* Returns the service as a catalog record, which is valid as long as `service` is. */
 const struct catalog_service *agent_service_record(const struct agent_service *service);
-/* An opaque digest of what clients see of the service. */
+/* Returns an opaque hash of the service's record, which clients use to detect changes. */
 uint64_t agent_service_hash(const struct agent_service *service);
-/* The same for checks, each as the catalog has it; `*out` borrows from the agent. */
+/* Iterates over the checks in order of id and stores each in `out` as a catalog record. Set
+ * `*position` to 0 before the first call. Returns false after the last check. `*out` points into
+ * the agent and is valid until the agent next changes. */
 bool agent_check_next(const struct agent *agent, size_t *position, struct catalog_check *out);
-/* Whether a service or a check has this id. */
+/* Returns whether a registered service or check has this id. */
 bool agent_has(const struct agent *agent, struct slice id);
-/* Our own node, as it should be in the catalog. The buffers hold what the record borrows. */
+/* Fills `node` with the record that the catalog should have for this node. The record points into
+ * the configuration and into `tagged` and `meta`. The caller frees both buffers, and must check
+ * their `failed` flags to detect a lack of memory. */
 void agent_sync_node(const struct agent *agent, struct catalog_node *node, struct buffer *tagged,
                      struct buffer *meta);
 
-/* --- requests that wait --- */
+/* --- waiting requests --- */
 
-/* For a change, or for the catalog to have one. Embedded in the request's state. */
+/* A request that waits for a service to change, or for its own change to reach the catalog. Embed
+ * it in the request's state. */
 struct agent_waiter {
-    /* Called once, when it does not wait any more. */
+    /* Called once when the wait ends. */
     void (*on_wake)(struct agent_waiter *waiter);
-    uint64_t deadline_ms; /* by uv_now */
-    /* The agent's. */
-    uint64_t generation; /* the catalog is to have all changes up to this one */
-    uint64_t stored;     /* and the disk as many files */
+    uint64_t deadline_ms; /* in uv_now() time */
+    /* The remaining fields are private to the agent. */
+    uint64_t generation; /* Wait until the catalog has all changes up to this generation. */
+    uint64_t stored;     /* Wait until agent_store_written() reaches this value. */
     struct agent_waiter *next, *previous;
     bool waiting;
 };
 
-/* Waits for the next change of any service, at most until waiter->deadline_ms. False: the agent
- * stops, and the waiter is not used. */
+/* Waits for the next change to any service, or until waiter->deadline_ms. `waiter` must stay valid
+ * until it is woken or cancelled. Returns false without using the waiter if the agent is shutting
+ * down. */
 bool agent_wait(struct agent *agent, struct agent_waiter *waiter);
-/* Waits until the catalog has all that was changed here before this call, so that a client which
- * registers a service and then reads the catalog finds it; and until the disk has it, so that it
- * outlives the process. For AGENT_SYNCED_MS_MAX at most, since a registration succeeds without a
- * leader, too. False: there is nothing to wait for, because both have it all, or are known to be
- * out of reach; the waiter is not used. */
+/* Waits until all earlier changes have reached both the catalog and the disk. A client that
+ * registers a service can then find it in the catalog, and the registration survives a restart. The
+ * wait ends after AGENT_SYNCED_MS_MAX at the latest, because registration must also succeed without
+ * a leader.
+ *
+ * `waiter` must stay valid until it is woken or cancelled. Returns false without using the waiter
+ * if there is nothing to wait for, because the catalog and the disk are each either up to date or
+ * known to be unavailable. */
 bool agent_wait_synced(struct agent *agent, struct agent_waiter *waiter);
-/* No effect on one that does not wait. */
+/* Ends a wait without calling on_wake. Has no effect if the waiter is not waiting. */
 void agent_wait_cancel(struct agent_waiter *waiter);
-/* Wakes all that wait for a change, on the next turn of the loop. */
+/* Wakes all agent_wait() waiters in the next event loop iteration. */
 void agent_wake_soon(struct agent *agent);
 
 #endif

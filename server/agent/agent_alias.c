@@ -1,4 +1,5 @@
-/* Alias checks: a check whose status is that of another service or node, here or in the catalog. */
+/* Alias checks. An alias check mirrors the health of another service or node, which is either local
+ * or read from the catalog. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -7,16 +8,16 @@
 #include "server/agent/agent_internal.h"
 #include "server/base/log.h"
 
-/* The alias's status after the checks that were read so far: that of the first critical one, else
- * of the last warning one. */
+/* The result of an alias check so far. It comes from the first critical check, or otherwise from
+ * the last check with a warning. */
 struct alias_verdict {
     enum probe_status status;
     struct buffer output;
 };
 
-/* Adds a check that the alias follows. True: it is critical, and no other check can change the
- * verdict. The output of an alias is not quoted: it quotes another check's already, and the outputs
- * of two aliases that follow each other would grow for ever. */
+/* Adds one followed check to the result. Returns true if the check is critical, which makes the
+ * result final. The output of another alias check is not quoted, because two aliases that follow
+ * each other would then grow their outputs without limit. */
 static bool alias_add(struct alias_verdict *verdict, struct slice name, struct slice type,
                       struct slice status, struct slice output)
 {
@@ -48,15 +49,17 @@ static void alias_add_missing(const struct agent_check *check, struct alias_verd
     buffer_append_slice(&verdict->output, check->spec.alias_node);
 }
 
-/* An alias follows the checks of its service and those of the node itself. Consul includes the
- * node's own aliases; two of these would hold each other critical for ever. */
+/* Returns whether an alias follows the given check. An alias follows the checks of its service and
+ * the node-level checks. Unlike Consul, we exclude node-level aliases, because two of them would
+ * keep each other critical forever. */
 static bool alias_concerns(struct slice alias_service, struct slice service_id, struct slice type)
 {
     return service_id.size == 0 ? !slice_equal(type, SLICE_LITERAL("alias"))
                                 : slice_equal(service_id, alias_service);
 }
 
-/* False: a check that the alias follows has not run since the agent started. */
+/* Evaluates an alias against the local checks. Returns false if a followed check has had no result
+ * since startup. */
 static bool alias_look_here(const struct agent_check *check, struct alias_verdict *verdict)
 {
     const struct agent *agent = check->agent;
@@ -105,12 +108,12 @@ static void alias_conclude(struct agent_check *check, struct alias_verdict *verd
     agent_check_update(check, verdict->status, buffer_slice(&verdict->output));
 }
 
-/* --- what is in the catalog --- */
+/* --- aliases of other nodes --- */
 
 struct agent_alias_fetch {
-    struct agent_check *check; /* NULL: the check was stopped meanwhile */
+    struct agent_check *check; /* NULL if the check was stopped during the read */
     struct alias_verdict verdict;
-    bool found; /* the catalog has the service */
+    bool found; /* The catalog has the aliased service. */
 };
 
 static void alias_on_node(void *context, const struct catalog_node *node)
@@ -163,7 +166,7 @@ static void alias_on_done(void *context, const char *failure)
 void agent_alias_forget(struct agent_check *check)
 {
     if (check->alias_fetch != NULL) {
-        check->alias_fetch->check = NULL; /* The answer still comes, and frees the fetch. */
+        check->alias_fetch->check = NULL; /* The response still arrives and frees the fetch. */
         check->alias_fetch = NULL;
     }
 }
@@ -182,7 +185,7 @@ void agent_alias_evaluate(struct agent_check *check)
         return;
     }
     if (check->alias_fetch != NULL) {
-        return; /* The catalog has not answered the last fetch yet. */
+        return; /* The previous read is still in progress. */
     }
     struct agent_alias_fetch *fetch = calloc(1, sizeof(*fetch));
     const struct agent_catalog_reader reader = {
@@ -194,12 +197,12 @@ void agent_alias_evaluate(struct agent_check *check)
         .on_done = alias_on_done,
     };
     if (fetch == NULL) {
-        return; /* No memory: the timer tries again. */
+        return; /* Out of memory. The timer tries again. */
     }
     fetch->check = check;
     fetch->verdict.status = PROBE_PASSING;
     check->alias_fetch = fetch;
-    /* A stale answer will do: an alias is late anyway, and a cluster without a leader says nothing
+    /* A stale read is sufficient. An alias check lags anyway, and the lack of a leader says nothing
      * about the health of the service. */
     catalog->fetch(catalog->context, check->spec.alias_node, true, &reader);
 }

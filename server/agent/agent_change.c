@@ -1,5 +1,5 @@
-/* Services and checks as the catalog and clients see them, and their changes, which go to the
- * catalog, to our disk, to alias checks and to requests that wait. */
+/* Presents services and checks as catalog records, and applies changes to them. A change is passed
+ * on to the catalog, the disk, alias checks and waiting requests. */
 
 #include <assert.h>
 
@@ -17,7 +17,7 @@ void agent_service_set_record(struct agent *agent, struct agent_service *service
     service->encoded = *encoded;
     *encoded = (struct buffer){0};
     const bool decoded = catalog_service_decode(buffer_slice(&service->encoded), &service->record);
-    assert(decoded); /* We encoded it. */
+    assert(decoded); /* The agent encoded this record itself. */
     (void)decoded;
     agent_wake(agent, UINT64_MAX);
 }
@@ -109,8 +109,8 @@ void agent_service_remove(struct agent *agent, struct agent_service *service)
 {
     const struct slice id = slice_from_text(service->id);
 
-    /* The catalog removes the checks of a service with it: they need no deregistration of their
-     * own. */
+    /* The catalog removes a service's checks with the service, so they need no separate
+     * deregistration. */
     for (size_t i = agent->check_count; i > 0; i--) {
         struct agent_check *check = agent->checks[i - 1];
         if (slice_equal(check->spec.service_id, id)) {
@@ -135,7 +135,7 @@ void agent_service_note_foreign(struct agent *agent, struct slice id)
     struct agent_service *service = agent_service_obtain(agent, id);
 
     if (service == NULL) {
-        return; /* No memory: the next comparison finds it again. */
+        return; /* Out of memory. The next comparison finds the service again. */
     }
     log_write(LOG_INFO, "agent",
               "Removing a service from the catalog because it is not registered with this agent: "
@@ -151,7 +151,7 @@ void agent_check_note_foreign(struct agent *agent, struct slice id)
     struct agent_check *check = agent_check_obtain(agent, id);
 
     if (check == NULL) {
-        return; /* No memory: the next comparison finds it again. */
+        return; /* Out of memory. The next comparison finds the check again. */
     }
     log_write(
         LOG_INFO, "agent",

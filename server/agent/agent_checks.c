@@ -1,5 +1,5 @@
-/* Running checks: when a probe is due, what its result means, TTLs, and the end of services that
- * are critical for too long. */
+/* Runs health checks. It schedules them, applies their results, expires TTLs, and deregisters
+ * services that stay critical for too long. */
 
 #include <assert.h>
 #include <string.h>
@@ -21,11 +21,11 @@ static void agent_check_schedule(struct agent_check *check, uint64_t delay_ms)
 {
     const int rc = uv_timer_start(&check->timer, agent_check_on_due, delay_ms, 0);
 
-    assert(rc == 0); /* Fails for closing handles only. */
+    assert(rc == 0); /* uv_timer_start() fails only for a closing handle. */
     (void)rc;
 }
 
-/* A threshold of a definition; 0, no threshold, for a negative number. */
+/* Converts a threshold from a definition. A negative value becomes 0, which means no threshold. */
 static uint64_t agent_count(int64_t number)
 {
     return number < 0 ? 0 : (uint64_t)number;
@@ -83,9 +83,9 @@ static void agent_check_set(struct agent_check *check, enum probe_status status,
     check->status = status;
     agent_check_kick_aliases(agent);
     if (same_status && agent->check_update_interval_ms > 0) {
-        /* Many outputs change with every run, by a response time for instance. Sending each would
-         * be a write a check and run: like Consul, the agent sends only one every
-         * check_update_interval_ms, give or take half. */
+        /* Many checks produce different output on every run, for example a response time. To avoid
+         * a catalog write per run, the agent sends output-only changes once per
+         * check_update_interval_ms, plus or minus 50%, as Consul does. */
         if (!check->output_deferred && check->sync.state == AGENT_SYNC_DONE) {
             check->output_deferred = true;
             check->output_due_ms = now_ms + agent->check_update_interval_ms / 2 +
@@ -101,7 +101,8 @@ static void agent_check_set(struct agent_check *check, enum probe_status status,
 
 void agent_check_update(struct agent_check *check, enum probe_status status, struct slice output)
 {
-    /* A check begins as critical: one that never passes would not be told. */
+    /* Checks start as critical, so also log the first failure. Otherwise a check that never passes
+     * would never be logged. */
     if (status != check->status || (status == PROBE_CRITICAL && check->failures == 1)) {
         log_write(status == PROBE_CRITICAL ? LOG_WARN : LOG_INFO, "agent",
                   "Check is now %s: check=%s", probe_status_text(status), check->id);
@@ -109,8 +110,8 @@ void agent_check_update(struct agent_check *check, enum probe_status status, str
     agent_check_set(check, status, output);
 }
 
-/* A result changes the status when enough of its kind came in a row (success_before_passing,
- * failures_before_critical). */
+/* Applies the result of one run. The status changes only after enough consecutive results of the
+ * same kind (success_before_passing, failures_before_critical). */
 static void agent_check_judge(struct agent_check *check, enum probe_status status,
                               struct slice output)
 {
@@ -139,8 +140,8 @@ static void agent_check_judge(struct agent_check *check, enum probe_status statu
     agent_check_update(check, status, output);
 }
 
-/* Its next run is an interval later; or, if all were run at once this time, at a random moment of
- * it: they would run together for ever. */
+/* Schedules the next run one interval from now. After a run forced by agent_settle(), the delay is
+ * random instead, so that the checks do not keep running at the same moment. */
 static void agent_check_ran(struct agent_check *check)
 {
     const uint64_t interval_ms = agent_check_interval_ms(check);
@@ -164,8 +165,8 @@ static void agent_check_on_probed(void *context, enum probe_status status, struc
     agent_check_judge(check, status, output);
 }
 
-/* Only checks of https:// addresses wait until the authorities have been read. A redirect may lead
- * to TLS as well, but most http:// checks never see one. */
+/* Returns whether the check must wait for the CA certificates to be loaded. Only https:// checks
+ * wait. An http:// check could be redirected to TLS, but that is rare. */
 static bool agent_check_waits_for_tls(struct agent_check *check)
 {
     const struct slice https = SLICE_LITERAL("https:");
@@ -313,8 +314,8 @@ void agent_check_start(struct agent_check *check)
     case AGENT_CHECK_HTTP:
     case AGENT_CHECK_TCP:
     case AGENT_CHECK_SCRIPT:
-        /* The first run is at a random moment of the interval: checks that were registered together
-         * would run together for ever. */
+        /* Start at a random point in the interval, so that checks registered together do not always
+         * run at the same moment. */
         agent_check_schedule(check, agent_random(agent_check_interval_ms(check)));
         break;
     case AGENT_CHECK_NONE:
@@ -348,7 +349,7 @@ void agent_check_stop(struct agent_check *check)
     check->failures = 0;
 }
 
-/* --- the end of services that stay critical --- */
+/* --- deregistering services that stay critical --- */
 
 static bool agent_check_overdue(const struct agent_check *check, uint64_t now_ms)
 {
@@ -380,7 +381,8 @@ void agent_reap(struct agent *agent)
                   "Deregistered service because its check was critical for longer than "
                   "deregister_critical_service_after: service=%s check=%s",
                   service->id, check->id);
-        agent_service_remove(agent, service); /* This took checks out of the list: begin again. */
+        /* Removing the service also removed checks from the list, so start again. */
+        agent_service_remove(agent, service);
         i = 0;
     }
 }

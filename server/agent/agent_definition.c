@@ -1,3 +1,5 @@
+/* Decodes and validates service and check definitions. */
+
 #include "server/agent/agent_definition.h"
 
 #include <assert.h>
@@ -11,6 +13,7 @@
 #include "server/json/catalog_json.h"
 
 enum {
+    /* Capacity of the table of JSON fields of a check definition. */
     AGENT_FIELDS_MAX = 64,
 };
 
@@ -19,9 +22,8 @@ enum {
         (name), (type), offsetof(struct agent_check_definition, member)                            \
     }
 
-/* Members of later versions of Consul are accepted without effect, so that newer clients can
- * register here. agent_definition_refuse_kinds refuses those that would change what the check
- * does. */
+/* Fields from later Consul versions are accepted and ignored, so that newer clients can register.
+ * agent_definition_refuse_kinds() rejects those that would change what the check does. */
 static const struct json_field check_fields[] = {
     CHECK_FIELD("Name", JSON_FIELD_STRING, name),
     CHECK_FIELD("Notes", JSON_FIELD_STRING, notes),
@@ -47,8 +49,8 @@ static const struct json_field check_fields[] = {
     CHECK_FIELD("AliasService", JSON_FIELD_STRING, alias_service),
     CHECK_FIELD("TLSSkipVerify", JSON_FIELD_BOOL, tls_skip_verify),
     CHECK_FIELD("TLSServerName", JSON_FIELD_STRING, tls_server_name),
-    /* Consul accepts these spellings with underscores from clients; in files it accepts them for
-     * every member. */
+    /* Consul accepts these snake_case spellings from clients. In files it accepts snake_case for
+     * every field. */
     CHECK_FIELD("service_id", JSON_FIELD_STRING, service_id),
     CHECK_FIELD("script_args", JSON_FIELD_STRINGS, script_args),
     CHECK_FIELD("docker_container_id", JSON_FIELD_STRING, docker),
@@ -65,14 +67,14 @@ static const struct json_field check_fields[] = {
     {"Shell", JSON_FIELD_ANY, 0},
     {"Token", JSON_FIELD_ANY, 0},
 };
-/* Names that only a service's check may have. */
+/* Fields that are allowed only in files and in a check embedded in a service. */
 static const struct json_field service_check_fields[] = {
     CHECK_FIELD("CheckID", JSON_FIELD_STRING, id),
     {"ProxyHTTP", JSON_FIELD_ANY, 0},
     {"ProxyGRPC", JSON_FIELD_ANY, 0},
 };
 
-/* Decodes a document. Files may spell every member with underscores ("service_id"). */
+/* Decodes a document. In files, every field may also be spelled in snake_case ("service_id"). */
 static bool agent_definition_decode(enum agent_origin origin, const json_t *json,
                                     const struct json_field *fields, size_t count, void *out,
                                     struct errmsg *err)
@@ -314,7 +316,7 @@ static const char *agent_definition_weights_problem(const struct service_json *s
     return NULL;
 }
 
-/* Whether the service is a proxy or gateway, or wants one. */
+/* Returns whether the service is a proxy or gateway, or requests a sidecar proxy. */
 static bool agent_definition_is_mesh(const struct agent_service_definition *service)
 {
     static const char *const kinds[] = {"connect-proxy", "mesh-gateway", "terminating-gateway",
@@ -352,7 +354,8 @@ int agent_definition_check_service(const struct agent_service_definition *servic
     if (problem != NULL) {
         return errmsg_set(err, AGENT_EINVAL, "Invalid Weights: %s", problem);
     }
-    /* Consul accepts any number here, and DNS then names a port that no client can use. */
+    /* This is stricter than Consul, which accepts any number and then returns an unusable port in
+     * DNS. */
     if (!service_json_ports_in_range(&service->common)) {
         return errmsg_set(err, AGENT_EINVAL, "Invalid service port: must be between 0 and %d",
                           SERVICE_PORT_MAX);

@@ -1,8 +1,9 @@
 #ifndef SERVER_AGENT_AGENT_DEFINITION_H
 #define SERVER_AGENT_AGENT_DEFINITION_H
 
-/* Definitions of services and checks as clients, configuration files and our own files on disk
- * write them: read, checked with Consul's words, and normalised. Pure. */
+/* Decodes, validates and normalizes the definitions of services and checks. They come from clients,
+ * configuration files and data_dir. The error messages match Consul's. These functions do no I/O
+ * and have no state. */
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -14,12 +15,13 @@
 #include "kv/util/slice.h"
 #include "server/json/service_json.h"
 
-/* Where a definition comes from. This decides which member is the id, and how errors begin. */
+/* The source of a definition. It determines which field holds a check's id, and the prefix of error
+ * messages. */
 enum agent_origin {
-    AGENT_ORIGIN_API_CHECK,         /* /v1/agent/check/register: "ID" */
-    AGENT_ORIGIN_API_SERVICE_CHECK, /* Check and Checks in a service: "CheckID" */
+    AGENT_ORIGIN_API_CHECK,         /* /v1/agent/check/register; the id is in "ID" */
+    AGENT_ORIGIN_API_SERVICE_CHECK, /* Check or Checks in a service; the id is in "CheckID" */
     AGENT_ORIGIN_API_SERVICE,
-    AGENT_ORIGIN_FILE, /* configuration, and what we kept on disk: both */
+    AGENT_ORIGIN_FILE, /* the configuration or data_dir; both id fields are accepted */
 };
 
 enum agent_check_type {
@@ -32,13 +34,13 @@ enum agent_check_type {
     AGENT_CHECK_MAINTENANCE,
 };
 
-/* Which script checks are allowed: enable_script_checks, enable_local_script_checks. */
+/* Says which script checks are allowed (enable_script_checks, enable_local_script_checks). */
 struct agent_scripts {
-    bool remote; /* from clients */
-    bool local;  /* from configuration files */
+    bool remote; /* checks registered by clients */
+    bool local;  /* checks in configuration files */
 };
 
-/* Everything is borrowed from the document. */
+/* A decoded check definition. All slices and pointers point into the JSON document. */
 struct agent_check_definition {
     struct slice id;
     struct slice name;
@@ -49,23 +51,24 @@ struct agent_check_definition {
     struct slice method;
     struct slice body;
     struct slice tcp;
-    const json_t *header; /* object of lists, or NULL */
+    const json_t *header; /* JSON object of string arrays, or NULL */
     int64_t interval_ns;
     int64_t timeout_ns;
     int64_t ttl_ns;
     int64_t deregister_ns;
     int64_t success_before_passing;
     int64_t failures_before_critical;
-    int64_t failures_before_warning; /* 0: as failures_before_critical */
+    int64_t failures_before_warning; /* 0 means that no warning precedes the critical status */
     int64_t output_bytes_max;
     bool tls_skip_verify;
-    struct slice tls_server_name; /* empty: the URL's host */
+    struct slice tls_server_name; /* if empty, the URL's host is used */
     bool disable_redirects;
-    const json_t *args; /* array of strings, or NULL: ScriptArgs, or Args when that is empty */
+    /* Array of strings from ScriptArgs, or from Args if ScriptArgs is empty. May be NULL. */
+    const json_t *args;
     const json_t *script_args;
-    struct slice alias_node; /* empty: this one */
+    struct slice alias_node; /* empty for this node */
     struct slice alias_service;
-    /* Set for kinds of checks that Consul runs and this server refuses. */
+    /* These fields select kinds of check that Consul supports and Proconsul rejects. */
     struct slice docker;
     struct slice grpc;
     struct slice udp;
@@ -79,39 +82,50 @@ struct agent_service_definition {
     const json_t *checks;
 };
 
-/* AGENT_EINVAL with "Request decode failed: ..." (or without, for AGENT_ORIGIN_FILE). */
+/* Decodes a check definition into `out`, which points into `json`. Returns AGENT_OK, or
+ * AGENT_EINVAL with a message in `err`. The message starts with "Request decode failed: " unless
+ * `origin` is AGENT_ORIGIN_FILE. */
 int agent_definition_read_check(const json_t *json, enum agent_origin origin,
                                 struct agent_check_definition *out, struct errmsg *err);
+/* Decodes a service definition into `out`, which points into `json`, and verifies that its checks
+ * can be decoded. Reports errors as agent_definition_read_check() does. */
 int agent_definition_read_service(const json_t *json, enum agent_origin origin,
                                   struct agent_service_definition *out, struct errmsg *err);
 
-/* Consul's "Invalid check: ..." rules. AGENT_EINVAL. */
+/* Determines the type of a check and stores it in `out`. Returns AGENT_OK, or AGENT_EINVAL with
+ * Consul's "Invalid check: ..." message in `err` if the fields are inconsistent. */
 int agent_definition_check_type(const struct agent_check_definition *check,
                                 enum agent_check_type *out, struct errmsg *err);
-/* AGENT_EINTERNAL with a clear text for kinds that this server does not run (docker, gRPC, UDP,
- * HTTP/2 ping, operating system services), and for scripts that are not allowed: `local` says that
- * the definition comes from a configuration file. */
+/* Rejects the kinds of check that Proconsul does not run (Docker, gRPC, UDP, HTTP/2 ping and
+ * operating system services), and script checks that are not enabled. `local` means that the
+ * definition comes from a configuration file. Returns AGENT_OK, or AGENT_EINTERNAL with a message
+ * in `err`. */
 int agent_definition_refuse_kinds(const struct agent_check_definition *check,
                                   const struct agent_scripts *scripts, bool local,
                                   struct errmsg *err);
+/* Returns the static name of a check type as the catalog's Type field shows it, such as "ttl". The
+ * name of AGENT_CHECK_NONE is "". */
 const char *agent_check_type_text(enum agent_check_type type);
 
-/* Name, address, weights and metadata of a service, in Consul's order. Consul takes addresses such
- * as 0.0.0.0 from files, not from clients. */
+/* Validates a service's name, address, weights, ports and metadata, in the same order as Consul,
+ * and rejects service mesh definitions. As in Consul, addresses such as 0.0.0.0 are accepted from
+ * files but not from clients. Returns AGENT_OK, or AGENT_EINVAL with a message in `err`. */
 int agent_definition_check_service(const struct agent_service_definition *service,
                                    enum agent_origin origin, struct errmsg *err);
 
-/* The checks of a service's definition in order: Check, then Checks. Empty ones are left out as
- * Consul does. `visit` returns 0 to go on. */
+/* Calls `visit` for each check in a service definition, first Check and then the elements of
+ * Checks. An empty Check is skipped, as in Consul. Stops at the first nonzero result of `visit` and
+ * returns it, or returns 0. */
 int agent_definition_visit_checks(const struct agent_service_definition *service,
                                   int (*visit)(void *context, const json_t *check), void *context);
 
-/* A copy without the named members (NULL ends the list; compared as json_decode does). Returns
- * owned, NULL without memory. */
+/* Returns a deep copy of a JSON object without the members in `names`, a NULL-terminated list.
+ * Names are compared as in json_decode(). The caller releases the copy with json_decref(). Returns
+ * NULL if memory runs out. */
 json_t *agent_definition_copy_without(const json_t *json, const char *const *names);
 
-/* The catalog's form of a service (encoded, indexes 0): defaults filled in, addresses tagged. On
- * failure `out` is marked failed. */
+/* Appends the encoded catalog record of a validated service, with defaults and tagged addresses
+ * filled in and with zero Raft indexes. Sets `out->failed` if memory runs out. */
 void agent_definition_encode_service(struct buffer *out,
                                      const struct agent_service_definition *service);
 

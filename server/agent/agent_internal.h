@@ -1,7 +1,8 @@
 #ifndef SERVER_AGENT_AGENT_INTERNAL_H
 #define SERVER_AGENT_AGENT_INTERNAL_H
 
-/* What the agent's files share. All on the loop. */
+/* The state and functions that the agent's source files share. All of them are used only on the
+ * event loop thread. */
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -19,25 +20,33 @@
 #include "server/check/script.h"
 
 enum {
+    /* Maximum number of services registered with one agent. */
     AGENT_SERVICES_MAX = 4096,
+    /* Maximum number of checks registered with one agent. */
     AGENT_CHECKS_MAX = 16384,
-    AGENT_ID_BYTES_MAX = 1024,       /* CATALOG_NAME_BYTES_MAX: the catalog refuses longer ones */
-    AGENT_PROPOSAL_OBJECTS_MAX = 64, /* checks that are written together with their service */
+    /* Maximum length of a service id, service name or check id. It equals the catalog's
+     * CATALOG_NAME_BYTES_MAX. */
+    AGENT_ID_BYTES_MAX = 1024,
+    /* Maximum number of checks sent in one catalog write together with their service. */
+    AGENT_PROPOSAL_OBJECTS_MAX = 64,
     AGENT_CHECK_INTERVAL_MS_MIN = 1000,
     AGENT_CHECK_TIMEOUT_MS_DEFAULT = 10 * 1000,
     AGENT_SCRIPT_TIMEOUT_MS_DEFAULT = 30 * 1000,
-    AGENT_TLS_MS = 50,     /* how often a check looks whether the authorities have been read */
-    AGENT_ALIAS_MS = 1000, /* how often an alias reads another node's checks */
+    AGENT_TLS_MS = 50,     /* interval at which an HTTPS check polls for the CA certificates */
+    AGENT_ALIAS_MS = 1000, /* interval at which an alias check reads another node's checks */
     AGENT_DEREGISTER_MS_MIN = 60 * 1000,
     AGENT_REAP_MS = 30 * 1000,
-    AGENT_FULL_SYNC_MS = 60 * 1000, /* between full comparisons, plus or minus a quarter */
-    AGENT_FULL_SYNC_MEMBERS = 128,  /* Consul's: with twice as many it is longer by as much */
-    AGENT_NEW_LEADER_MS = 3000,     /* within which an agent compares with a new leader */
+    AGENT_FULL_SYNC_MS = 60 * 1000, /* interval between full comparisons, plus or minus 25% */
+    /* As in Consul, each doubling of the cluster beyond this size adds AGENT_FULL_SYNC_MS to the
+     * interval. */
+    AGENT_FULL_SYNC_MEMBERS = 128,
+    AGENT_NEW_LEADER_MS = 3000, /* longest random delay of the comparison after a leader change */
     AGENT_RETRY_MS_MIN = 500,
+    /* Upper limit of the backoff after a failed sync with the catalog, before jitter is applied. */
     AGENT_RETRY_MS_MAX = 15 * 1000,
-    AGENT_SETTLE_CHECKS_MS = 5 * 1000, /* how long agent_settle waits for checks to run */
-    /* How long the answer to a registration waits for the catalog to have it: longer than a usual
-     * election, shorter than the time-outs of clients (Patroni's is 3.3 s). Consul waits 7 s. */
+    AGENT_SETTLE_CHECKS_MS = 5 * 1000, /* how long agent_settle() waits for the checks to run */
+    /* Maximum time that the response to a registration waits for the catalog. It is longer than a
+     * typical election and shorter than client timeouts (Patroni's is 3.3 s). Consul waits 7 s. */
     AGENT_SYNCED_MS_MAX = 2000,
 };
 
@@ -48,28 +57,29 @@ enum {
 #define AGENT_SERVICE_MAINTENANCE_PREFIX "_service_maintenance:"
 
 enum agent_sync_state {
-    AGENT_SYNC_UNKNOWN, /* the next full comparison decides whether to send it */
-    AGENT_SYNC_DIRTY,   /* changed here: to be sent */
+    AGENT_SYNC_UNKNOWN, /* The next full comparison decides whether to send the record. */
+    AGENT_SYNC_DIRTY,   /* The record has changed locally and must be sent. */
     AGENT_SYNC_DONE,
 };
 
-/* How the catalog's record of a service, a check or our node compares with ours. */
+/* Tracks whether the catalog's record of a service, a check or this node matches the local one. */
 struct agent_sync {
     enum agent_sync_state state;
     bool in_flight;
-    bool seen;           /* in the catalog, during a comparison */
-    uint64_t generation; /* of the last change here */
-    uint64_t oldest;     /* of the first change that the catalog lacks, while DIRTY or in flight */
+    bool seen;           /* The current comparison has found the record in the catalog. */
+    uint64_t generation; /* number of the latest local change */
+    uint64_t oldest;     /* first change that the catalog lacks; valid while dirty or in flight */
 };
 
 struct agent_service {
     char *id;
-    json_t *definition;            /* normalised: "ID", no checks; what is kept on disk */
-    struct buffer encoded;         /* as the catalog has it, indexes 0 */
-    struct catalog_service record; /* borrows from `encoded` */
+    /* The definition as saved to disk, with "ID" filled in and without checks. */
+    json_t *definition;
+    struct buffer encoded;         /* encoded catalog record, with zero Raft indexes */
+    struct catalog_service record; /* points into `encoded` */
     bool from_config;
-    bool stale;   /* during a reload: the new configuration has not named it yet */
-    bool deleted; /* still to be removed from the catalog */
+    bool stale;   /* Set during a reload until the new configuration defines the service. */
+    bool deleted; /* The service is deregistered, but has yet to be removed from the catalog. */
     struct agent_sync sync;
 };
 
@@ -77,33 +87,34 @@ struct agent_check {
     uint32_t magic;
     struct agent *agent;
     char *id;
-    json_t *definition;                 /* normalised: "CheckID", "Name", "ServiceID" */
-    struct agent_check_definition spec; /* borrows from `definition` */
+    json_t *definition; /* definition with "CheckID", "Name" and "ServiceID" filled in */
+    struct agent_check_definition spec; /* points into `definition` */
     enum agent_check_type type;
     enum probe_status status;
     struct buffer output;
     bool from_config;
-    bool stale; /* during a reload: the new configuration has not named it yet */
+    bool stale; /* Set during a reload until the new configuration defines the check. */
     bool deleted;
-    bool output_deferred; /* an output-only change waits until output_due_ms */
-    bool ran;             /* since agent_settle was called, unless that need not wait for it */
-    bool reported;        /* a client has sent an output since the check was registered */
-    bool unjudged;        /* no result since the agent started: the catalog may know the last one */
+    bool output_deferred; /* A change to the output alone is waiting until output_due_ms. */
+    bool ran;             /* False while agent_settle() waits for this check to run. */
+    bool reported;        /* A client has sent an update since the check was registered. */
+    /* The check has had no result since startup. The catalog may have the last one. */
+    bool unjudged;
     struct agent_sync sync;
     uint64_t output_due_ms;
-    uint64_t critical_since_ms; /* 0: not critical, or never reported */
-    uint64_t successes;         /* in a row */
+    uint64_t critical_since_ms; /* 0 if the check is not critical or has had no result */
+    uint64_t successes;         /* number of consecutive successes */
     uint64_t failures;
-    uv_timer_t timer; /* TTL, or the next run */
+    uv_timer_t timer; /* fires when the TTL expires or the next run is due */
     struct probe *probe;
     struct script *script;
-    bool alias_runs;                       /* the check is counted in agent->alias_count */
-    struct agent_alias_fetch *alias_fetch; /* a read of the catalog under way, or NULL */
+    bool alias_runs;                       /* The check is counted in agent->alias_count. */
+    struct agent_alias_fetch *alias_fetch; /* catalog read in progress, or NULL */
 };
 
-/* A write to the catalog under way. It may outlive the agent. */
+/* A catalog write in progress. It may outlive the agent. */
 struct agent_proposal;
-/* A read of the catalog's records of our node under way. It may outlive the agent. */
+/* A read of this node's catalog records that is in progress. It may outlive the agent. */
 struct agent_fetch;
 
 struct agent {
@@ -111,233 +122,249 @@ struct agent {
     uv_loop_t *loop;
     const struct config *config;
     const char *node_id;
-    uint64_t open_files; /* limit for scripts; 0: ours */
+    uint64_t open_files; /* open file limit for scripts, or 0 to inherit this process's */
     struct agent_catalog catalog;
-    struct agent_service **services; /* in order of id */
+    struct agent_service **services; /* sorted by id */
     size_t service_count, service_capacity;
-    struct agent_check **checks; /* in order of id */
+    struct agent_check **checks; /* sorted by id */
     size_t check_count, check_capacity;
     uint64_t next_generation;
-    struct agent_store *store; /* NULL: nothing is kept */
+    struct agent_store *store; /* NULL if nothing is saved to disk */
     uint64_t check_update_interval_ms;
-    uint64_t output_bytes_max; /* of a check, where it has no lower limit itself */
+    uint64_t output_bytes_max; /* output limit for checks that do not set a lower one */
     bool discard_output;
     struct agent_scripts scripts;
-    struct tls_context *tls; /* the authorities for HTTPS checks; NULL until they have been read */
-    struct tls_context *const *own_tls; /* agent_options.tls: it stands in for them */
-    struct agent_tls_work *tls_work;    /* the worker that reads them, or NULL */
-    bool tls_ready;                     /* they were read; if that failed, `tls` is NULL */
-    size_t alias_count;                 /* how many alias checks run */
+    struct tls_context *tls; /* system CA certificates for HTTPS checks; NULL until loaded */
+    /* agent_options.tls, which is used instead of `tls` if it is set */
+    struct tls_context *const *own_tls;
+    struct agent_tls_work *tls_work; /* the job that is loading the CA certificates, or NULL */
+    bool tls_ready;                  /* Loading has finished. If it failed, `tls` is NULL. */
+    size_t alias_count;              /* number of running alias checks */
 
     uv_timer_t sync_timer;
     uv_timer_t reap_timer;
     uv_timer_t wait_timer;
-    bool wakes_soon; /* whoever waits for a change, when that timer fires */
+    bool wakes_soon; /* Wake all of `waiters` when wait_timer next fires. */
     unsigned handles_open;
     bool closing;
-    bool leaving; /* nothing is written to the catalog any more */
+    bool leaving; /* The node is leaving, so nothing more is written to the catalog. */
 
     /* agent_sync.c */
     struct agent_proposal *proposals;
     unsigned proposals_in_flight;
     struct agent_sync node;
-    bool compared;             /* a full comparison has succeeded */
-    bool node_failed;          /* so the last comparison found: others held our node for failed */
-    struct agent_fetch *fetch; /* a read of the catalog under way, or NULL */
-    bool fetch_again;          /* the catalog has changed since it began */
-    uint64_t full_sync_ms;     /* between full comparisons */
+    bool compared; /* A full comparison has succeeded at least once. */
+    /* The last comparison found that this node's serfHealth check was not passing. */
+    bool node_failed;
+    struct agent_fetch *fetch; /* catalog read in progress, or NULL */
+    bool fetch_again;          /* The catalog may have changed since `fetch` began. */
+    uint64_t full_sync_ms;     /* interval between full comparisons */
     uint64_t full_due_ms;
     uint64_t retry_at_ms;
     uint64_t backoff_ms;
 
-    struct agent_waiter waiters;      /* requests that wait for a change; list head */
-    struct agent_waiter sync_waiters; /* requests that wait for the catalog; list head */
-    /* One of them timed out, and since then the catalog has not answered, the disk has not kept
-     * anything. */
+    struct agent_waiter waiters; /* list head of the requests that wait for a change */
+    /* list head of the requests that wait for the catalog and the disk */
+    struct agent_waiter sync_waiters;
+    /* Set when a wait for the catalog or for the disk, respectively, has timed out. Requests skip
+     * that wait until the catalog or the disk responds again. */
     bool sync_is_late, store_is_late;
 
     /* agent_settle.c */
     void (*on_settled)(void *context);
     void *context;
-    bool settling;          /* the catalog may have of this node what is long past */
-    bool settle_compared;   /* all was compared since then */
-    uint64_t settle_due_ms; /* checks that have not run till then are not waited for */
+    bool settling;          /* The catalog's view of this node may be very old. */
+    bool settle_compared;   /* A full comparison has completed since agent_settle(). */
+    uint64_t settle_due_ms; /* After this time, stop waiting for checks that have not run. */
 };
 
 /* --- agent.c --- */
 
-/* Takes the settings of checks from the configuration. */
+/* Copies the settings for checks from the configuration. */
 void agent_set_config(struct agent *agent, const struct config *config);
-/* A number below `bound` (0 for 0). */
+/* Returns a random number below `bound`, or 0 if `bound` is 0. */
 uint64_t agent_random(uint64_t bound);
 
-/* --- agent_rights.c. Each agent_vet_ returns AGENT_OK, or an agent_error with Consul's text --- */
+/* --- agent_rights.c --- */
 
-/* Whether the client may write the service of this name; with an empty one, our node. */
+/* Checks that the client may write the service with this name, or this node if the name is empty.
+ * Like the next two functions, returns AGENT_OK or an agent_error with Consul's message in
+ * `err`. */
 int agent_authorize_name(const struct agent *agent, const struct agent_client *client,
                          struct slice service, struct errmsg *err);
-/* Whether the client may change what has this id. With ACLs on, an id that nothing has is an error.
- */
+/* These check that the client may change the service or check with this id. An unknown id is an
+ * error unless the client is unrestricted. */
 int agent_authorize_service(const struct agent *agent, const struct agent_client *client,
                             struct slice id, struct errmsg *err);
 int agent_authorize_check(const struct agent *agent, const struct agent_client *client,
                           struct slice id, struct errmsg *err);
-/* The token to keep with a definition: the client's; without a client its own. Borrowed from
- * either. */
+/* Returns the token to store with a definition: the client's token, or the definition's own if
+ * `client` is NULL. The result points into one of the two. */
 struct slice agent_token_given(const struct agent_client *client, const json_t *definition);
-/* The token with which a kept definition goes to the catalog; for NULL the agent's own. Borrowed.
- */
+/* Returns the token for writing a stored definition to the catalog, or the agent's token if
+ * `definition` is NULL. The result is borrowed. */
 struct slice agent_token(const struct agent *agent, const json_t *definition, bool from_config);
 
 /* --- agent_lists.c --- */
 
-/* NULL when there is none, or it is deleted. */
+/* Returns NULL if the check does not exist or is marked as deleted. */
 struct agent_check *agent_check_find(const struct agent *agent, struct slice id);
-/* Deleted ones too. */
+/* These also find entries that are marked as deleted. */
 struct agent_service *agent_service_find_any(const struct agent *agent, struct slice id);
 struct agent_check *agent_check_find_any(const struct agent *agent, struct slice id);
-/* Finds it, or inserts an empty one; NULL when out of memory. */
+/* These return the entry with this id, inserting an empty one if necessary. They return NULL if
+ * memory runs out. */
 struct agent_service *agent_service_obtain(struct agent *agent, struct slice id);
 struct agent_check *agent_check_obtain(struct agent *agent, struct slice id);
-/* Takes it out of its list; frees it, a check once libuv has closed its timer. */
+/* These remove an entry from its list and free it. A check is freed only after libuv has closed its
+ * timer. */
 void agent_service_drop(struct agent *agent, struct agent_service *service);
 void agent_check_drop(struct agent *agent, struct agent_check *check);
 
 /* --- agent_change.c --- */
 
-/* Takes the encoded record, leaves an empty buffer, and wakes the requests that wait for a
- * change. */
+/* Replaces the service's record and wakes the requests that wait for a change. Takes over the
+ * memory of `encoded` and leaves that buffer empty. */
 void agent_service_set_record(struct agent *agent, struct agent_service *service,
                               struct buffer *encoded);
-/* The check as the catalog has it; borrows from the check and its service. */
+/* Builds the check's catalog record, which points into the check and its service. */
 void agent_check_record(const struct agent *agent, const struct agent_check *check,
                         struct catalog_check *out);
-/* Stops it, removes it from disk, and has it removed from the catalog. */
+/* These deregister a service or check: they stop its checks, delete its files and schedule its
+ * removal from the catalog. */
 void agent_service_remove(struct agent *agent, struct agent_service *service);
 void agent_check_remove(struct agent *agent, struct agent_check *check);
-/* The catalog has a service or check of our node that is not registered here: has it removed
- * there. */
+/* These schedule the removal of a service or check that the catalog lists for this node but that is
+ * not registered here. */
 void agent_service_note_foreign(struct agent *agent, struct slice id);
 void agent_check_note_foreign(struct agent *agent, struct slice id);
 
 /* --- agent_wait.c --- */
 
-/* A write to the catalog has ended: wakes the requests whose changes it has now. */
+/* Wakes the requests whose changes have reached the catalog and the disk. Call it when a catalog
+ * write ends. */
 void agent_wake_synced(struct agent *agent);
-/* The same for a write to disk; `host` is the agent. */
+/* Called when a disk write ends. `context` is the agent. */
 void agent_on_stored(void *context);
 void agent_on_wait_timer(uv_timer_t *timer);
-/* Wakes those that wait for a change and are due at `now_ms`; UINT64_MAX wakes all. One that waits
- * again from its callback is not woken twice. */
+/* Wakes the agent_wait() waiters whose deadline is at or before `now_ms`. UINT64_MAX wakes all of
+ * them. A waiter that starts a new wait from its callback is not woken twice. */
 void agent_wake(struct agent *agent, uint64_t now_ms);
 
 /* --- agent_load.c --- */
 
-/* Registers what the configuration defines. Stops at the first bad definition, with an error. */
+/* Registers the services and checks in the configuration. Returns an error at the first invalid
+ * definition. */
 int agent_load_config(struct agent *agent, const struct config *config, struct errmsg *err);
-/* Registers a service or check from our disk. Logs and skips a bad one. `host` is the agent. */
+/* These register a service or check that was saved to disk, or log and skip it if it is invalid.
+ * `context` is the agent. */
 void agent_load_service(void *context, const json_t *document);
 void agent_load_check(void *context, const json_t *document);
-/* Restores the last status that a client sent for a TTL check, unless the TTL is over. */
+/* Restores the last status that a client sent for a TTL check, unless the TTL has expired. */
 void agent_load_state(void *context, const json_t *document);
-/* Writes to disk what a client sent for a TTL check, and when the TTL ends. */
+/* Saves the status and output of a TTL check to disk, together with its expiry time. */
 void agent_check_keep_state(const struct agent_check *check, struct slice output);
 
 /* --- agent_register.c --- */
 
-/* A check to be registered, and where it comes from. */
+/* A check to register, and its origin. */
 struct agent_check_input {
-    struct slice token; /* agent_token_given's */
+    struct slice token; /* result of agent_token_given() */
     const json_t *json;
     struct slice id;
     struct slice name;
     struct slice service_id;
     enum agent_check_type type;
     bool from_config;
-    bool keep; /* write it to disk */
+    bool keep; /* Save the check to disk. */
 };
-/* Adds or replaces a check whose input was validated. A check that was there keeps its last status
- * and output (conformance NOTES). */
+/* Adds or replaces a check whose input has been validated. A replaced check retains its status and
+ * output (see tests/conformance/NOTES.md). */
 int agent_check_add(struct agent *agent, const struct agent_check_input *input, struct errmsg *err);
-/* Validates and registers a check from a client, a configuration file or our disk. */
+/* Validates and registers a check from a client, a configuration file or data_dir. */
 int agent_check_add_json(struct agent *agent, const struct agent_client *client, const json_t *json,
                          enum agent_origin origin, bool from_config, bool keep, struct errmsg *err);
 
-/* A service to be registered, and where it comes from. */
+/* A service to register, and its origin. */
 struct agent_service_input {
     const struct agent_client *client;
     struct slice token;
     struct agent *agent;
-    struct agent_scripts scripts; /* which ones are allowed */
+    struct agent_scripts scripts; /* which script checks are allowed */
     struct agent_service_definition spec;
     struct slice id;
     bool from_config;
     bool keep;
     bool replace_checks;
     struct errmsg *err;
-    /* State while its checks are registered one by one. */
+    /* State used while the service's checks are registered one by one. */
     size_t check_total;
     size_t check_position;
-    json_t *check_ids; /* array of strings */
+    json_t *check_ids; /* JSON array of the check ids registered so far */
 };
-/* Adds or replaces a service with its checks; `origin` says how `json` is spelled. Fills
- * input->spec. Validates all definitions before it changes anything. After an error from one of the
- * agent's own limits the service may exist without some of its checks. */
+/* Adds or replaces a service with its checks, and fills input->spec. `origin` determines which
+ * field names `json` may use. All definitions are validated before anything changes. If one of the
+ * agent's limits is reached later, the service may be left without some of its checks. */
 int agent_service_add(struct agent_service_input *input, const json_t *json,
                       enum agent_origin origin);
-/* For agent_definition_visit_checks; `input` is a struct agent_service_input. */
+/* Validates one check of a service. This is a callback for agent_definition_visit_checks(), and
+ * `input` is a struct agent_service_input. */
 int agent_service_validate_check(void *input, const json_t *json);
 int agent_no_memory(struct errmsg *err);
-/* The status of this name; critical for any other text. */
+/* Parses a status name. Any unknown text means critical. */
 enum probe_status agent_status_from(struct slice text);
-/* Returns `code`; the text is `before`, the name in quotes as Go writes them, and `after`. */
+/* Sets `err` to `before`, then `name` quoted as Go quotes strings, then `after`. Returns `code`. */
 int agent_refuse(struct errmsg *err, int code, const char *before, struct slice name,
                  const char *after);
 
 /* --- agent_checks.c --- */
 
-/* Begins running the check; its spec, type and status are set. */
+/* Starts running a check. Its spec, type and status must already be set. */
 void agent_check_start(struct agent_check *check);
-/* Has an HTTP, TCP or script check run at once; it must not be running. */
+/* Schedules an immediate run of an HTTP, TCP or script check. No run may be in progress. */
 void agent_check_run_now(struct agent_check *check);
-/* Stops running it; it may be started again. */
+/* Stops a check. It can be started again later. */
 void agent_check_stop(struct agent_check *check);
-/* Sets status and output. */
+/* Sets the check's status and output, and logs a change of status. */
 void agent_check_update(struct agent_check *check, enum probe_status status, struct slice output);
-/* Largest output of this check. */
+/* Returns the maximum size of this check's output, in bytes. */
 uint64_t agent_check_output_bytes_max(const struct agent_check *check);
-/* Something changed that alias checks may look at. */
+/* Schedules all local alias checks for evaluation. Call it when a service or check changes. */
 void agent_check_kick_aliases(struct agent *agent);
-/* Takes out services whose checks were critical for too long. */
+/* Deregisters the services that have a check that has been critical for too long. */
 void agent_reap(struct agent *agent);
 
 /* --- agent_tls.c --- */
 
-/* Whether the authorities for HTTPS checks have been read; if not, has a worker read them. */
+/* Returns whether the CA certificates for HTTPS checks have been loaded. If not, starts loading
+ * them on a worker thread. */
 bool agent_tls_prepare(struct agent *agent);
 void agent_tls_free(struct agent *agent);
 
 /* --- agent_alias.c --- */
 
-/* Reads the checks that the alias follows, here or in the catalog, and updates it. */
+/* Updates an alias check from the checks that it follows, which are either local or read from the
+ * catalog. */
 void agent_alias_evaluate(struct agent_check *check);
-/* Whether the alias follows a service of this agent, or our own node. */
+/* Returns whether the alias follows this node or one of its services. */
 bool agent_alias_is_local(const struct agent_check *check);
-/* The check is stopped: ignores the catalog's answer when it comes. */
+/* Makes a stopped alias check ignore the response to its pending catalog read. */
 void agent_alias_forget(struct agent_check *check);
 
 /* --- agent_settle.c --- */
 
-/* Looks whether the agent has settled. Returns when to look again if nothing happens. */
+/* Calls on_settled if the agent has settled. Returns the time at which to check again, or
+ * UINT64_MAX if no timer is needed. */
 uint64_t agent_settle_turn(struct agent *agent);
 
 /* --- agent_sync.c --- */
 
-/* Something changed: the next turn of the loop sends it. */
+/* Schedules pending changes to be sent in the next event loop iteration. */
 void agent_sync_kick(struct agent *agent);
-/* Notes that the service or check which `sync` belongs to has changed. */
+/* Records a change to the service or check that `sync` belongs to. */
 void agent_sync_note(struct agent *agent, struct agent_sync *sync, enum agent_sync_state state);
-/* The generation of the first change that the catalog does not have; UINT64_MAX: it has all. */
+/* Returns the generation of the first change that the catalog lacks, or UINT64_MAX if it has all
+ * changes. */
 uint64_t agent_sync_oldest(const struct agent *agent);
 void agent_sync_on_timer(uv_timer_t *timer);
 void agent_sync_free(struct agent *agent);

@@ -1,4 +1,4 @@
-/* The services and checks of this agent, each kind in a list in order of id. */
+/* The agent's lists of services and checks. Both lists are sorted by id. */
 
 #include "server/agent/agent.h"
 
@@ -14,8 +14,8 @@ static char *agent_copy_text(struct slice text)
     return strndup(text.size == 0 ? "" : text.data, text.size);
 }
 
-/* The position of `id` in a sorted list of `count` ids, which `id_at` reads; if it is not there,
- * where it belongs. */
+/* Finds `id` by binary search in a sorted list of `count` ids, which it reads through `id_at`.
+ * Returns the position of the id, or its insertion point if `*found` is false. */
 static size_t agent_position(const struct agent *agent, size_t count,
                              const char *(*id_at)(const struct agent *agent, size_t position),
                              struct slice id, bool *found)
@@ -95,7 +95,7 @@ bool agent_has(const struct agent *agent, struct slice id)
     return agent_service_find(agent, id) != NULL || agent_check_find(agent, id) != NULL;
 }
 
-/* Makes room for one more pointer in a list. False without memory. */
+/* Ensures that a list has capacity for one more pointer. Returns false if memory runs out. */
 static bool agent_list_grow(void **list, size_t count, size_t *capacity)
 {
     if (count < *capacity) {
@@ -179,7 +179,7 @@ struct agent_check *agent_check_obtain(struct agent *agent, struct slice id)
     check->agent = agent;
     check->status = PROBE_CRITICAL;
     const int rc = uv_timer_init(agent->loop, &check->timer);
-    assert(rc == 0); /* Cannot fail. */
+    assert(rc == 0); /* uv_timer_init() cannot fail. */
     (void)rc;
     check->timer.data = check;
     memmove(&agent->checks[position + 1], &agent->checks[position],

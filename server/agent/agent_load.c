@@ -1,5 +1,5 @@
-/* The services and checks that exist at the start: those of the configuration, and those that
- * clients had registered, read from disk. */
+/* Loads services and checks from the configuration and from data_dir at startup, and applies
+ * configuration reloads. */
 
 #include "server/agent/agent.h"
 
@@ -51,7 +51,7 @@ void agent_load_service(void *context, const json_t *document)
     }
     if (agent_service_find(agent, slice_from_text(id)) != NULL) {
         agent_store_remove(agent->store, AGENT_STORE_SERVICES, slice_from_text(id));
-        return; /* The configuration's definition wins. */
+        return; /* The definition in the configuration takes precedence. */
     }
     if (agent_service_add(&input, json, AGENT_ORIGIN_FILE) != AGENT_OK) {
         log_write(LOG_ERROR, "agent", "skipping service %s saved in data_dir: %s", id, err.text);
@@ -73,7 +73,7 @@ void agent_load_check(void *context, const json_t *document)
     }
     if (agent_check_find(agent, slice_from_text(id)) != NULL) {
         agent_store_remove(agent->store, AGENT_STORE_CHECKS, slice_from_text(id));
-        return; /* The configuration's definition wins. */
+        return; /* The definition in the configuration takes precedence. */
     }
     int rc;
     if (type != NULL && strcmp(type, agent_check_type_text(AGENT_CHECK_MAINTENANCE)) == 0) {
@@ -95,7 +95,8 @@ void agent_load_check(void *context, const json_t *document)
         return;
     }
     struct agent_check *check = agent_check_find(agent, slice_from_text(id));
-    /* Whatever status it was registered with: only the catalog may know the last one. */
+    /* Ignore the initial status in the definition. It is out of date, and only the catalog may know
+     * the latest one. */
     check->status = PROBE_CRITICAL;
 }
 
@@ -105,9 +106,9 @@ void agent_check_keep_state(const struct agent_check *check, struct slice output
     const int64_t ttl_s = check->spec.ttl_ns / NS_PER_S;
 
     if (store == NULL || ttl_s <= 0) {
-        return; /* A TTL below a second is over before any restart is. */
+        return; /* A TTL shorter than a second would expire during any restart. */
     }
-    /* NULL for an output that is no UTF-8. */
+    /* json_stringn() returns NULL if the output is not valid UTF-8. */
     json_t *text = json_stringn(output.data == NULL ? "" : output.data, output.size);
     json_t *document =
         json_pack("{s:s, s:s, s:o, s:I}", "CheckID", check->id, "Status",
@@ -141,7 +142,7 @@ void agent_load_state(void *context, const json_t *document)
     agent_check_update(check, agent_status_from(slice_from_text(status)), slice_from_text(output));
 }
 
-/* Refuses a configuration before anything of it is applied. */
+/* Validates one service or check definition without applying it. */
 static int agent_validate_definition(const struct config *config, bool service, json_t *item,
                                      struct errmsg *err)
 {
@@ -166,7 +167,8 @@ static int agent_validate_definition(const struct config *config, bool service, 
     return rc == AGENT_OK ? agent_definition_refuse_kinds(&check, &input.scripts, true, err) : rc;
 }
 
-/* Stops at the first definition that is refused, unless `problems` is there to take them all. */
+/* Validates all definitions in `config`. If `problems` is NULL, returns the first error. Otherwise
+ * appends all errors to `problems`. */
 static int agent_validate_config(const struct config *config, struct buffer *problems,
                                  struct errmsg *err)
 {
@@ -198,8 +200,8 @@ void agent_examine_config(const struct config *config, struct buffer *problems)
     (void)agent_validate_config(config, problems, &err);
 }
 
-/* Applies the definitions of `config`. Services and checks of the last configuration that it does
- * not define stay marked as stale. */
+/* Applies the definitions in `config`. Services and checks that only the previous configuration
+ * defined are left marked as stale. */
 static int agent_apply_config(struct agent *agent, const struct config *config, struct errmsg *err)
 {
     for (size_t i = 0; i < agent->service_count; i++) {
@@ -209,8 +211,8 @@ static int agent_apply_config(struct agent *agent, const struct config *config, 
         agent->checks[i]->stale = agent->checks[i]->from_config;
     }
     agent_set_config(agent, config);
-    /* Definitions that are still there are registered again, and so their checks keep their
-     * status. */
+    /* Definitions that still exist are registered again, which preserves the status of their
+     * checks. */
     return agent_load_config(agent, config, err);
 }
 
@@ -228,7 +230,7 @@ int agent_reload(struct agent *agent, const struct config *config, struct errmsg
                   "the reload failed, and the previous service and check definitions could not be "
                   "restored; fix the configuration and reload again: %s",
                   cause.text);
-        return rc; /* Some stale marks may be wrong: remove nothing. */
+        return rc; /* Some stale marks may be wrong, so remove nothing. */
     }
     for (size_t i = agent->check_count; i > 0; i--) {
         struct agent_check *check = agent->checks[i - 1];

@@ -1,5 +1,5 @@
-/* Maintenance of a service or of the node: a critical check, which exists as long as the
- * maintenance lasts. */
+/* Maintenance mode for a service or the node. It is implemented as a critical check that exists for
+ * as long as the maintenance lasts. */
 
 #include "server/agent/agent.h"
 
@@ -17,12 +17,12 @@ static int agent_maintenance_enable(struct agent *agent, const struct agent_clie
                                     struct slice reason, const char *no_reason, struct errmsg *err)
 {
     if (agent_check_find(agent, slice_from_text(check_id)) != NULL) {
-        return AGENT_OK; /* The first reason stays. */
+        return AGENT_OK; /* Maintenance is already enabled, and its reason stays unchanged. */
     }
     const struct slice notes = reason.size > 0 ? reason : slice_from_text(no_reason);
     json_t *json = json_pack("{s:s%, s:s}", "Notes", notes.data, notes.size, "Status", "critical");
     if (json == NULL) {
-        return agent_no_memory(err); /* No memory, or the reason is no UTF-8. */
+        return agent_no_memory(err); /* Memory ran out, or the reason is not valid UTF-8. */
     }
     const struct agent_check_input input = {
         .json = json,

@@ -1,5 +1,4 @@
-/* Registers and deregisters services and checks, and takes the status of TTL checks from
- * clients. */
+/* Registers and deregisters services and checks, and applies clients' updates to TTL checks. */
 
 #include "server/agent/agent.h"
 
@@ -15,8 +14,8 @@ int agent_no_memory(struct errmsg *err)
     return errmsg_set(err, AGENT_EINTERNAL, "out of memory");
 }
 
-/* Writes a check to disk: its definition, and beside it the type, which a definition does not
- * name. */
+/* Saves a check to disk. The type is stored next to the definition, because a definition does not
+ * state it. */
 static void agent_check_keep(struct agent *agent, const struct agent_check *check)
 {
     if (agent->store == NULL || check->from_config) {
@@ -49,14 +48,16 @@ enum probe_status agent_status_from(struct slice text)
                                                          : PROBE_CRITICAL;
 }
 
-/* False: there is no memory, or the token is no UTF-8. */
+/* Adds the token, if any, to the definition. Returns false if memory runs out or the token is not
+ * valid UTF-8. */
 static bool agent_keep_token(json_t *definition, struct slice token)
 {
     return token.size == 0 ||
            json_object_set_new(definition, "Token", json_stringn(token.data, token.size)) == 0;
 }
 
-/* A copy of the definition with id, name and service id filled in. Returns owned. */
+/* Returns a copy of the definition with the id, name, service id and token filled in, or NULL on
+ * failure. The caller owns the copy. */
 static json_t *agent_check_normalise(const struct agent_check_input *input)
 {
     static const char *const own[] = {"ID", "CheckID", "Name", "ServiceID", "Token", NULL};
@@ -75,7 +76,8 @@ static json_t *agent_check_normalise(const struct agent_check_input *input)
     return definition;
 }
 
-/* The agent stores ids as C strings: they must not contain a NUL. */
+/* Returns whether the agent can store this id. Ids are stored as C strings, so they must not
+ * contain a NUL. */
 static bool agent_id_is_kept(struct slice id)
 {
     return id.size <= AGENT_ID_BYTES_MAX &&
@@ -159,8 +161,8 @@ int agent_service_validate_check(void *context, const json_t *json)
     return rc;
 }
 
-/* A check without an id of its own gets "service:<id>", or, if the service has several checks,
- * "service:<id>:<n>", n from 1. */
+/* Appends the id of the service's next check. A check that has no id gets "service:<id>", or
+ * "service:<id>:<n>" if the service has several checks. n starts at 1. */
 static void agent_service_next_check_id(struct agent_service_input *input, struct slice own,
                                         struct buffer *id)
 {
@@ -194,14 +196,15 @@ static int agent_service_authorize_check(void *context, const json_t *json)
     return rc;
 }
 
-/* The client needs the right for the service, and for each service and check whose id it takes. */
+/* The client needs write permission for the new service, and for every existing service and check
+ * that the registration would replace. */
 static int agent_service_authorize(struct agent_service_input *input)
 {
     int rc = agent_authorize_name(input->agent, input->client, input->spec.common.name, input->err);
 
     if (rc == AGENT_OK && agent_service_find(input->agent, input->id) != NULL &&
         agent_authorize_service(input->agent, input->client, input->id, input->err) != AGENT_OK) {
-        /* As Consul, it does not tell the name of what has the id. */
+        /* Like Consul, do not reveal the name of the existing service with this id. */
         rc = errmsg_set(input->err, AGENT_EDENIED,
                         "Permission denied: Missing service:write on %.*s",
                         (int)input->spec.common.name.size, input->spec.common.name.data);
@@ -308,8 +311,8 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
     service->from_config = input->from_config;
     service->stale = false;
     service->deleted = false;
-    /* A definition from our disk may be older than the catalog's, where others may have changed the
-     * tags meanwhile (EnableTagOverride): compare before sending it. */
+    /* Compare a definition loaded from disk with the catalog before sending it. With
+     * EnableTagOverride, the catalog may have newer tags. */
     agent_sync_note(agent, &service->sync,
                     input->keep || input->from_config ? AGENT_SYNC_DIRTY : AGENT_SYNC_UNKNOWN);
     agent_service_set_record(agent, service, &encoded);
@@ -404,9 +407,8 @@ int agent_service_deregister(struct agent *agent, const struct agent_client *cli
     return AGENT_OK;
 }
 
-/* --- checks of their own --- */
+/* --- checks registered on their own --- */
 
-/* Takes over a check's definition from a client, a file or our disk. */
 int agent_check_add_json(struct agent *agent, const struct agent_client *client, const json_t *json,
                          enum agent_origin origin, bool from_config, bool keep, struct errmsg *err)
 {

@@ -1,4 +1,5 @@
-/* Who may change what is registered here, and with whose token it goes to the catalog. */
+/* Authorizes changes to the agent's registrations, and chooses the ACL token for writing each one
+ * to the catalog. */
 
 #include "server/agent/agent_internal.h"
 #include "server/base/json.h"

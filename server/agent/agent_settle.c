@@ -1,10 +1,11 @@
-/* What the catalog has of this node may be long past: the agent has only now started, or was cut
- * off. The database here may have been the primary then. So all checks run at once, all is
- * compared, and once the catalog has the results the agent says that it is settled. */
+/* Brings the catalog up to date after the agent starts or reconnects. The catalog's view of this
+ * node may be very old at that point. For example, it may still show the local database as the
+ * primary. The agent therefore runs all checks immediately and compares all records. It reports
+ * itself as settled once the catalog has the results. */
 
 #include "server/agent/agent_internal.h"
 
-/* Whether somebody else than the check itself would have to be waited for. */
+/* Returns whether the agent runs this check itself, and so can get a new result immediately. */
 static bool settle_runs(const struct agent_check *check)
 {
     return check->type == AGENT_CHECK_HTTP || check->type == AGENT_CHECK_TCP ||

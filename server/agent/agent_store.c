@@ -1,3 +1,5 @@
+/* Implements the agent's on-disk store: a queue of file writes, and loading at startup. */
+
 #include "server/agent/agent_store.h"
 
 #include <assert.h>
@@ -19,15 +21,18 @@
 #include "server/base/log.h"
 
 enum {
+    /* Maximum length of the path of a saved service or check. */
     AGENT_STORE_PATH_BYTES_MAX = 4096,
     AGENT_STORE_NAME_BYTES = 33,
+    /* Maximum number of pending writes of saved services and checks. */
     AGENT_STORE_JOBS_MAX = 65536,
+    /* Maximum total size of the pending writes of saved services and checks. */
     AGENT_STORE_JOBS_BYTES_MAX = 32 * 1024 * 1024,
 };
 
 static const char *const folder_names[] = {"services", "checks", "check-states"};
 
-/* One file to write (text) or to remove (NULL). */
+/* One file to write, or to remove if `text` is NULL. */
 struct agent_store_job {
     struct agent_store_job *next;
     enum agent_store_folder folder;
@@ -43,9 +48,10 @@ struct agent_store {
     uv_work_t work;
     bool working;
     bool orphaned;
-    struct agent_store_job *first, *last; /* a worker has the first one if `working` */
-    size_t job_count, job_bytes;          /* bytes: of all texts */
-    uint64_t written;                     /* jobs that were done since the start */
+    /* While `working` is set, a worker thread owns `first`. */
+    struct agent_store_job *first, *last;
+    size_t job_count, job_bytes; /* number of queued jobs and total size of their texts */
+    uint64_t written;            /* number of jobs finished since startup */
     void (*on_written)(void *context);
     void *context;
 };
@@ -64,7 +70,7 @@ static bool agent_store_path(const struct agent_store *store, enum agent_store_f
     return size > 0 && size < AGENT_STORE_PATH_BYTES_MAX;
 }
 
-/* --- on the pool --- */
+/* --- on the worker thread --- */
 
 static int agent_store_run(const struct agent_store *store, const struct agent_store_job *job)
 {
@@ -89,12 +95,12 @@ static void agent_store_on_work(uv_work_t *work)
 {
     const struct agent_store *store = work->data;
 
-    /* Until agent_store_on_done the first job belongs to this worker: the loop only appends
-     * others. */
+    /* This worker owns the first job until agent_store_on_done() runs. Meanwhile the event loop
+     * touches only later jobs. */
     store->first->failed_errno = agent_store_run(store, store->first);
 }
 
-/* --- on the loop --- */
+/* --- on the event loop --- */
 
 static void agent_store_destroy(struct agent_store *store)
 {
@@ -110,7 +116,7 @@ static void agent_store_on_done(uv_work_t *work, int status)
     struct agent_store *store = work->data;
     struct agent_store_job *job = store->first;
 
-    (void)status; /* Never cancelled. */
+    (void)status; /* The work is never cancelled. */
     if (job->failed_errno != 0) {
         log_write(LOG_ERROR, "agent",
                   "failed to update the saved registration %s/%s/%s; the change will be lost at "
@@ -149,7 +155,7 @@ static void agent_store_pump(struct agent_store *store)
     store->working = true;
     const int rc =
         uv_queue_work(store->loop, &store->work, agent_store_on_work, agent_store_on_done);
-    assert(rc == 0); /* Fails without a callback only. */
+    assert(rc == 0); /* uv_queue_work() fails only if the callback is NULL. */
     (void)rc;
 }
 
@@ -192,7 +198,7 @@ void agent_store_free(struct agent_store *store)
 
 static int agent_store_is_file(const struct dirent *entry)
 {
-    /* Temporary files are left over from a crash. */
+    /* Skip temporary files left behind by a crash. */
     return entry->d_name[0] != '.' && strchr(entry->d_name, '.') == NULL;
 }
 
@@ -216,7 +222,8 @@ static json_t *agent_store_read(const char *path, char *problem, size_t problem_
     return document;
 }
 
-/* Puts what Consul's agent has kept into our form. Returns its id; empty: it is ours already. */
+/* Converts a document that a Consul agent saved into Proconsul's format, in place. Returns the
+ * object's id, or an empty slice if the document is already in Proconsul's format. */
 static struct slice agent_store_translate(json_t *document)
 {
     static const char *const of_check[] = {"CheckID", "Name", "Notes", "ServiceID"};
@@ -226,7 +233,8 @@ static struct slice agent_store_translate(json_t *document)
            *check = json_object_get(document, "Check");
     json_t *definition = json_object_get(document, "ChkType");
 
-    /* Where a member cannot be set, the definition is refused, and the log says so. */
+    /* Errors are ignored here. If a field cannot be set, loading later rejects the definition and
+     * logs it. */
     if (json_object_get(service, "Service") != NULL) {
         definition = service;
         (void)json_object_set(service, "Name", json_object_get(service, "Service"));
@@ -247,7 +255,8 @@ static struct slice agent_store_translate(json_t *document)
     return json_slice(json_object_get(definition, definition == service ? "ID" : "CheckID"));
 }
 
-/* A file of Consul's gets our name for it, so that it is replaced or removed in its time. */
+/* Translates a file that Consul wrote and gives it Proconsul's file name, so that later updates and
+ * removals find it. */
 static void agent_store_adopt(const struct agent_store *store, enum agent_store_folder folder,
                               const char *path, json_t *document)
 {
@@ -300,8 +309,8 @@ int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
     return AGENT_OK;
 }
 
-/* The job for this object that no worker has begun, or NULL. Its text is replaced by a later one,
- * so that while a disk hangs at most one job an object waits. */
+/* Returns the queued job for this object that has not started yet, or NULL. A later write reuses
+ * that job, so at most one job per object waits while the disk hangs. */
 static struct agent_store_job *agent_store_waiting(const struct agent_store *store,
                                                    enum agent_store_folder folder,
                                                    const char name[AGENT_STORE_NAME_BYTES])
@@ -317,7 +326,7 @@ static struct agent_store_job *agent_store_waiting(const struct agent_store *sto
     return job;
 }
 
-/* Returns NULL without memory, or when too many jobs wait. */
+/* Returns NULL if memory runs out or the queue is full. */
 static struct agent_store_job *agent_store_append(struct agent_store *store,
                                                   enum agent_store_folder folder,
                                                   const char name[AGENT_STORE_NAME_BYTES])
@@ -340,7 +349,7 @@ static struct agent_store_job *agent_store_append(struct agent_store *store,
     return job;
 }
 
-/* Takes `text`. */
+/* Queues a write, or a removal if `text` is NULL. Takes ownership of `text`. */
 static void agent_store_queue(struct agent_store *store, enum agent_store_folder folder,
                               struct slice id, char *text)
 {

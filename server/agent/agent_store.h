@@ -1,11 +1,13 @@
 #ifndef SERVER_AGENT_AGENT_STORE_H
 #define SERVER_AGENT_AGENT_STORE_H
 
-/* Keeps what clients registered: one JSON file an object in data_dir/services and data_dir/checks,
- * written to a temporary name, synced, renamed; and what they last said of TTL checks, in
- * data_dir/check-states, not synced: such a file is written again and again, and may be lost.
- * Writing is done on libuv's pool, one file after the other in the order of the calls, so that the
- * loop never waits for the disk. */
+/* Saves the services and checks that clients register, so that they survive a restart. Each object
+ * is one JSON file in data_dir/services or data_dir/checks. The file is written under a temporary
+ * name, synced and renamed. The last status of each TTL check goes to data_dir/check-states. Those
+ * files are not synced, because they are rewritten often and losing one is acceptable.
+ *
+ * Writes run on libuv's thread pool, one at a time and in the order of the calls, so the event loop
+ * never waits for the disk. */
 
 #include <jansson.h>
 #include <stdint.h>
@@ -16,37 +18,49 @@
 
 enum agent_store_folder { AGENT_STORE_SERVICES, AGENT_STORE_CHECKS, AGENT_STORE_STATES };
 enum {
-    /* A request's body has 1 MiB at most; written anew, a short number (1e99) has 23 digits. */
+    /* Maximum size of a saved service or check. A request body has at most 1 MiB, but it can grow
+     * when it is encoded again, because a short number such as 1e99 becomes 23 characters. */
     AGENT_STORE_FILE_BYTES_MAX = 8 * 1024 * 1024,
+    /* Maximum number of files loaded from each directory of saved services, checks or check
+     * states. */
     AGENT_STORE_FILES_MAX = 32768,
 };
 
 struct agent_store;
 
-/* Creates the folders below data_dir. `on_written` is called on the loop after each file; NULL:
- * nobody waits. */
+/* Creates the three directories under `data_dir` if necessary. Returns AGENT_OK and stores a handle
+ * in `out`, which the caller frees with agent_store_free(). Returns AGENT_EINTERNAL and fills `err`
+ * on failure. `on_written`, if not NULL, is called on the event loop after each write or removal,
+ * even a failed one. */
 int agent_store_new(uv_loop_t *loop, const char *data_dir, void (*on_written)(void *context),
                     void *context, struct agent_store **out, struct errmsg *err);
-/* Files that were asked for are still written, and the memory is freed after that: the loop must go
- * on. */
+/* Frees the store once its pending writes have finished, so the event loop must keep running.
+ * `on_written` is not called again. Accepts NULL. */
 void agent_store_free(struct agent_store *store);
 
-/* Reads every file of a folder, in order of its name; bad files are skipped with a log line.
- * `visit` borrows the document. Called at start, on the loop. AGENT_EINTERNAL when the folder
- * cannot be read: without what was kept the agent would take all of it out of the catalog. */
+/* Reads the files of one directory in name order and passes each document to `visit`, which borrows
+ * it. Invalid files are logged and skipped. Files that Consul wrote are translated and renamed.
+ * This function blocks and is meant for startup.
+ *
+ * Returns AGENT_EINTERNAL and fills `err` if the directory cannot be read. That must be an error,
+ * because an agent without its saved registrations would remove them all from the catalog. */
 int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
                      void (*visit)(void *context, const json_t *document), void *context,
                      struct errmsg *err);
 
-/* Borrows both. A write that fails is logged: the object lives on until the next restart. What
- * still waits for the disk gives way to what comes later for the same object; when too much waits,
- * the call is such a failure. */
+/* Queues a write of `document` for the object `id`. Both are borrowed for the call. The write
+ * replaces any queued operation on the same object that has not started. If the write fails or the
+ * queue is full, an error is logged and the change is lost at the next restart. */
 void agent_store_put(struct agent_store *store, enum agent_store_folder folder, struct slice id,
                      const json_t *document);
+/* Queues the removal of the file for the object `id`, which is borrowed for the call. Queueing and
+ * errors work as in agent_store_put(). A missing file is not an error. */
 void agent_store_remove(struct agent_store *store, enum agent_store_folder folder, struct slice id);
-/* How many files were to be written or removed since the start, and how many of them, in their
- * order, were, or could not be. */
+/* Returns the number of writes and removals queued since startup. */
 uint64_t agent_store_asked(const struct agent_store *store);
+/* Returns the number of writes and removals that have finished, successfully or not. They finish in
+ * order, so an operation is done once this count reaches the value that agent_store_asked()
+ * returned after it was queued. */
 uint64_t agent_store_written(const struct agent_store *store);
 
 #endif

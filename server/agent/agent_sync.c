@@ -1,6 +1,6 @@
-/* Anti-entropy: the agent writes its services and checks into the catalog, and removes from there
- * what is under our node and not registered here. It sends changes at once, a few writes in flight,
- * and compares everything about every minute and after each failure. */
+/* Anti-entropy. The agent writes its services and checks to the catalog, and removes any others
+ * that the catalog lists for this node. It sends changes immediately, with a few writes in flight.
+ * It also compares all records about once a minute and after each failure. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -12,19 +12,20 @@
 
 enum agent_proposal_kind { AGENT_PROPOSAL_NODE, AGENT_PROPOSAL_SERVICE, AGENT_PROPOSAL_CHECK };
 
-/* Which change of a service or check was sent. */
+/* Identifies the service or check, and the version of it, that a write contains. */
 struct agent_proposal_object {
     char *id;
     uint64_t generation;
 };
 
 struct agent_proposal {
-    struct agent *agent; /* NULL: the agent has been freed */
+    struct agent *agent; /* NULL once the agent has been freed */
     struct agent_proposal *next, *previous;
     enum agent_proposal_kind kind;
-    struct slice token;                                              /* borrowed until it is sent */
-    struct agent_proposal_object object;                             /* id NULL for the node */
-    struct agent_proposal_object checks[AGENT_PROPOSAL_OBJECTS_MAX]; /* sent with a service */
+    struct slice token;                  /* borrowed until the write has been sent */
+    struct agent_proposal_object object; /* object.id is NULL for a write of the node */
+    /* checks sent together with a service */
+    struct agent_proposal_object checks[AGENT_PROPOSAL_OBJECTS_MAX];
     size_t check_count;
 };
 
@@ -43,7 +44,8 @@ void agent_sync_node(const struct agent *agent, struct catalog_node *node, struc
     const bool v6 = strchr(address, ':') != NULL;
     const char *const names[] = {"lan", v6 ? "lan_ipv6" : "lan_ipv4", "wan",
                                  v6 ? "wan_ipv6" : "wan_ipv4"};
-    /* Our own key among the operator's, in the order of names, as Consul shows maps. */
+    /* Add consul-network-segment to the configured node_meta. The keys end up sorted, as in
+     * Consul's output. */
     json_t *pairs = config->node_meta == NULL ? json_object() : json_deep_copy(config->node_meta);
 
     buffer_clear(tagged);
@@ -75,7 +77,7 @@ static bool agent_node_equal(const struct catalog_node *ours, const struct catal
            agent_strings_equal(ours->meta, theirs->meta);
 }
 
-/* Whether two services say the same; indexes do not count. */
+/* Returns whether two services are equal, ignoring their Raft indexes. */
 static bool agent_service_equal(const struct catalog_service *a, const struct catalog_service *b)
 {
     return slice_equal(a->kind, b->kind) && slice_equal(a->id, b->id) &&
@@ -86,7 +88,7 @@ static bool agent_service_equal(const struct catalog_service *a, const struct ca
            a->enable_tag_override == b->enable_tag_override && slice_equal(a->extra, b->extra);
 }
 
-/* Not compared are the service's name and tags: the catalog fills them in itself. */
+/* Compares two checks. The service name and tags are ignored, because the catalog fills them in. */
 static bool agent_check_equal(const struct catalog_check *ours, const struct catalog_check *theirs,
                               bool with_output)
 {
@@ -116,8 +118,8 @@ static void agent_compare_service(struct agent *agent, const struct catalog_serv
         service->sync.state = AGENT_SYNC_DIRTY;
         return;
     }
-    /* With EnableTagOverride the catalog's tags replace ours, unless ours are newer and not sent
-     * yet. */
+    /* With EnableTagOverride, the catalog's tags replace the local ones, unless a local change has
+     * not been sent yet. */
     if (service->record.enable_tag_override && service->sync.state != AGENT_SYNC_DIRTY &&
         !agent_strings_equal(service->record.tags, theirs->tags)) {
         struct catalog_service changed = service->record;
@@ -137,7 +139,7 @@ static void agent_compare_service(struct agent *agent, const struct catalog_serv
     }
 }
 
-/* Takes over the last result from before the restart. */
+/* Restores the check's result from before the restart, using the catalog's record. */
 static void agent_check_recall(struct agent_check *check, const struct catalog_check *theirs)
 {
     check->status = agent_status_from(theirs->status);
@@ -156,8 +158,8 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
         agent->node_failed = !slice_equal(theirs->status, SLICE_LITERAL("passing"));
     }
     if (check == NULL) {
-        /* Leave the checks of services that are being removed: the catalog removes them
-         * together. */
+        /* Skip the checks of a service that is being removed, because the catalog removes them with
+         * the service. */
         const struct agent_service *service = agent_service_find_any(agent, theirs->service_id);
         if (!slice_equal(theirs->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) &&
             (theirs->service_id.size == 0 || (service != NULL && !service->deleted))) {
@@ -182,8 +184,9 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
                             : AGENT_SYNC_DIRTY;
 }
 
-/* All checks have a status now: if they have not run, what the catalog said. But if the others held
- * our node for failed, that is long past: then they are critical until they have run. */
+/* Finishes the first comparison after startup. Checks that have not run yet retain the status from
+ * the catalog. If the catalog shows this node as failed, however, that status is too old to trust,
+ * and they become critical until they run. */
 static void agent_compare_unjudged(struct agent *agent)
 {
     for (size_t i = 0; i < agent->check_count; i++) {
@@ -197,8 +200,9 @@ static void agent_compare_unjudged(struct agent *agent)
     agent_check_kick_aliases(agent);
 }
 
-/* The catalog lacks what it did not list: sends what is registered here, and forgets what was to be
- * removed there. With ACLs it may have more than the agent's token sees: removals are sent. */
+/* Handles the records that the catalog did not list. Those registered here must be sent. Those
+ * awaiting removal are already gone and can be forgotten. With ACLs the removals are still sent,
+ * because the agent's token may not be able to see the records. */
 static void agent_compare_rest(struct agent *agent)
 {
     if (!agent->compared) {
@@ -255,7 +259,7 @@ static void agent_proposal_free(struct agent_proposal *proposal)
     free(proposal);
 }
 
-/* Logs the failure and doubles the delay. Returns when to try again. */
+/* Logs a failure and doubles the retry delay. Returns the time of the next attempt. */
 static uint64_t agent_sync_back_off(struct agent *agent, const char *failure)
 {
     const uint64_t now_ms = uv_now(agent->loop);
@@ -269,18 +273,19 @@ static uint64_t agent_sync_back_off(struct agent *agent, const char *failure)
     return now_ms + agent->backoff_ms / 2 + agent_random(agent->backoff_ms);
 }
 
-/* Sends nothing until the delay is over. */
+/* Logs a failure and suspends all writes until the retry delay has passed. */
 static void agent_sync_failed(struct agent *agent, const char *failure)
 {
     agent->retry_at_ms = agent_sync_back_off(agent, failure);
 }
 
-/* How a write to the catalog ended. */
+/* The outcome of a write to the catalog. */
 enum agent_outcome {
     AGENT_OUTCOME_DONE,
-    AGENT_OUTCOME_DENIED,  /* by ACLs: it counts as done until the next comparison */
-    AGENT_OUTCOME_REFUSED, /* the catalog refused the record */
-    AGENT_OUTCOME_FAILED,  /* no leader, or nobody knows whether it was applied */
+    /* Denied by ACLs. The record counts as synced until the next comparison. */
+    AGENT_OUTCOME_DENIED,
+    AGENT_OUTCOME_REFUSED, /* The catalog rejected the record. */
+    AGENT_OUTCOME_FAILED,  /* There is no leader, or it is unknown whether the write was applied. */
 };
 
 void agent_sync_note(struct agent *agent, struct agent_sync *sync, enum agent_sync_state state)
@@ -307,7 +312,8 @@ uint64_t agent_sync_oldest(const struct agent *agent)
     return oldest;
 }
 
-/* The write of change `generation` has ended. True when the catalog has the latest change now. */
+/* Records the outcome of the write of change `generation`. Returns true if the record now counts as
+ * synced. */
 static bool agent_sync_settle(struct agent_sync *sync, uint64_t generation,
                               enum agent_outcome outcome)
 {
@@ -315,12 +321,12 @@ static bool agent_sync_settle(struct agent_sync *sync, uint64_t generation,
     if (outcome == AGENT_OUTCOME_FAILED) {
         return false;
     }
-    if (sync->generation != generation) { /* It changed again meanwhile. */
+    if (sync->generation != generation) { /* The record changed again during the write. */
         sync->oldest = generation + 1;
         return false;
     }
-    /* Do not send a refused record again at once, or it would keep the others waiting: the next
-     * comparison does. */
+    /* Do not resend a rejected record immediately, because that would delay the other records. The
+     * next comparison resends it. */
     sync->state = outcome == AGENT_OUTCOME_REFUSED ? AGENT_SYNC_UNKNOWN : AGENT_SYNC_DONE;
     return sync->state == AGENT_SYNC_DONE;
 }
@@ -393,7 +399,8 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
     failure =
         error == 0 ? result->error.text : agent->catalog.strerror(agent->catalog.context, error);
     if (error == 0 && result->status == COMMAND_REFUSED) {
-        /* The catalog refuses all services and checks of a node that it does not have. */
+        /* If the node was rejected, back off completely: the catalog would also reject all of its
+         * services and checks. */
         outcome =
             proposal->kind == AGENT_PROPOSAL_NODE ? AGENT_OUTCOME_FAILED : AGENT_OUTCOME_REFUSED;
     }
@@ -421,8 +428,8 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
         agent->sync_is_late = false;
         break;
     case AGENT_OUTCOME_REFUSED:
-        /* Compare soon: the catalog may have changed without us. Go on with the other records
-         * meanwhile. */
+        /* Someone else may have changed the catalog, so compare soon. Meanwhile, continue with the
+         * other records. */
         agent->full_due_ms = agent_sync_back_off(agent, failure);
         break;
     case AGENT_OUTCOME_FAILED:
@@ -460,9 +467,9 @@ static void agent_encode_checks(struct buffer *out, const struct catalog_check *
     buffer_deinit(&encoded);
 }
 
-/* Sends the node, with a service and checks if there are any; with them, the catalog keeps the
- * node's record as it is. Takes the proposal. Without memory nothing is sent, and the records stay
- * dirty. */
+/* Sends a registration and takes ownership of `proposal`. If it contains a service or checks, the
+ * catalog leaves the node's record unchanged. If memory runs out, nothing is sent and the records
+ * stay dirty. */
 static void agent_send_register(struct agent *agent, struct agent_proposal *proposal,
                                 const struct catalog_service *service, uint32_t check_count,
                                 const struct buffer *checks)
@@ -494,7 +501,7 @@ static void agent_send_register(struct agent *agent, struct agent_proposal *prop
     buffer_deinit(&meta);
 }
 
-/* Removes a service or a check from the catalog. Takes the proposal. */
+/* Removes a service or a check from the catalog. Takes ownership of `proposal`. */
 static void agent_send_deregister(struct agent *agent, struct agent_proposal *proposal,
                                   struct slice service_id, struct slice check_id)
 {
@@ -592,7 +599,8 @@ static void agent_send_check(struct agent *agent, struct agent_check *check)
     buffer_deinit(&checks);
 }
 
-/* The catalog refuses a check whose service it does not have yet. */
+/* Returns whether the check can be sent now. A check must wait for its service, because the catalog
+ * rejects a check of an unknown service. */
 static bool agent_check_may_go(const struct agent *agent, const struct agent_check *check)
 {
     if (check->sync.in_flight || check->sync.state != AGENT_SYNC_DIRTY) {
@@ -628,7 +636,7 @@ static void agent_send_changes(struct agent *agent)
     }
 }
 
-/* --- when --- */
+/* --- scheduling --- */
 
 static void agent_sync_schedule(struct agent *agent, uint64_t due_ms)
 {
@@ -662,7 +670,7 @@ void agent_retire(struct agent *agent)
 void agent_catalog_changed(struct agent *agent)
 {
     if (agent->fetch != NULL) {
-        agent->fetch_again = true; /* What is being read may be from before. */
+        agent->fetch_again = true; /* The read in progress may predate the change. */
     } else {
         agent->full_due_ms = uv_now(agent->loop);
         agent_sync_kick(agent);
@@ -679,10 +687,10 @@ void agent_leader_changed(struct agent *agent)
     }
 }
 
-/* --- what the catalog has, as it is told --- */
+/* --- reading the catalog --- */
 
 struct agent_fetch {
-    struct agent *agent; /* NULL: the agent has been freed */
+    struct agent *agent; /* NULL once the agent has been freed */
 };
 
 static void agent_fetch_on_node(void *context, const struct catalog_node *node)
@@ -761,7 +769,7 @@ static void agent_fetch_start(struct agent *agent)
     fetch->agent = agent;
     agent->fetch = fetch;
     agent->fetch_again = false;
-    agent->full_due_ms = UINT64_MAX; /* agent_fetch_on_done sets the next one. */
+    agent->full_due_ms = UINT64_MAX; /* agent_fetch_on_done() schedules the next comparison. */
     agent->node.seen = false;
     agent->node_failed = false;
     for (size_t i = 0; i < agent->service_count; i++) {
@@ -773,7 +781,8 @@ static void agent_fetch_start(struct agent *agent)
     agent->catalog.fetch(agent->catalog.context, agent_node_name(agent), false, &reader);
 }
 
-/* Sends changed outputs whose delay is over. Returns when the next one is due. */
+/* Marks deferred outputs whose delay has passed for sending. Returns the time when the next one is
+ * due. */
 static uint64_t agent_sync_release_outputs(struct agent *agent, uint64_t now_ms)
 {
     uint64_t due_ms = UINT64_MAX;
@@ -809,7 +818,7 @@ void agent_sync_on_timer(uv_timer_t *timer)
     }
     if (now_ms >= agent->full_due_ms && agent->fetch == NULL) {
         agent_fetch_start(agent);
-    } else if (now_ms >= agent->full_due_ms) { /* A write has failed during a comparison. */
+    } else if (now_ms >= agent->full_due_ms) { /* A write failed during a comparison. */
         agent->fetch_again = true;
         agent->full_due_ms = UINT64_MAX;
     }
@@ -822,7 +831,8 @@ void agent_sync_on_timer(uv_timer_t *timer)
     due_ms = settle_ms < due_ms ? settle_ms : due_ms;
     due_ms = agent->full_due_ms < due_ms ? agent->full_due_ms : due_ms;
     if (due_ms != UINT64_MAX && !uv_is_active((uv_handle_t *)timer)) {
-        /* Always in the future: the loop must get to its sockets between two calls. */
+        /* Never schedule the timer for now, so that the event loop can poll its sockets between two
+         * runs. */
         agent_sync_schedule(agent, due_ms > now_ms ? due_ms : now_ms + 1);
     }
 }
@@ -830,12 +840,12 @@ void agent_sync_on_timer(uv_timer_t *timer)
 void agent_sync_free(struct agent *agent)
 {
     if (agent->fetch != NULL) {
-        agent->fetch->agent = NULL; /* The answer still comes, and frees the fetch. */
+        agent->fetch->agent = NULL; /* The response still arrives and frees the fetch. */
         agent->fetch = NULL;
     }
     struct agent_proposal *it = agent->proposals;
     while (it != NULL && it->agent != NULL) {
-        it->agent = NULL; /* The answer still comes, and frees the proposal. */
+        it->agent = NULL; /* The response still arrives and frees the proposal. */
         it = it->next;
     }
     agent->proposals = NULL;

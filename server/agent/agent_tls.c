@@ -1,5 +1,5 @@
-/* Reads the authorities for HTTPS checks. That takes tens of milliseconds, so a worker does it,
- * once, when the first HTTP check runs. */
+/* Loads the system's CA certificates for HTTPS checks. Loading takes tens of milliseconds, so a
+ * worker thread does it once, when the first HTTP check runs. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -8,7 +8,7 @@
 
 struct agent_tls_work {
     uv_work_t work;
-    struct agent *agent; /* NULL: the agent has been freed */
+    struct agent *agent; /* NULL once the agent has been freed */
     struct tls_context *context;
 };
 
@@ -18,7 +18,7 @@ static void agent_tls_on_work(uv_work_t *work)
     struct agent_tls_work *tls = work->data;
     struct errmsg ignored;
 
-    /* If this fails, HTTPS checks are critical and say so. */
+    /* If this fails, HTTPS checks become critical and report that TLS is not available. */
     (void)tls_context_new(&system_authorities, &tls->context, &ignored);
 }
 
@@ -27,7 +27,7 @@ static void agent_tls_on_done(uv_work_t *work, int status)
     struct agent_tls_work *tls = work->data;
     struct agent *agent = tls->agent;
 
-    (void)status; /* It is never cancelled. */
+    (void)status; /* The work is never cancelled. */
     if (agent == NULL) {
         tls_context_free(tls->context);
     } else {
@@ -51,7 +51,7 @@ bool agent_tls_prepare(struct agent *agent)
     tls->agent = agent;
     tls->work.data = tls;
     const int rc = uv_queue_work(agent->loop, &tls->work, agent_tls_on_work, agent_tls_on_done);
-    assert(rc == 0); /* Fails without a callback only. */
+    assert(rc == 0); /* uv_queue_work() fails only if the callback is NULL. */
     (void)rc;
     agent->tls_work = tls;
     return false;
@@ -60,7 +60,7 @@ bool agent_tls_prepare(struct agent *agent)
 void agent_tls_free(struct agent *agent)
 {
     if (agent->tls_work != NULL) {
-        agent->tls_work->agent = NULL; /* agent_tls_on_done frees the worker's result. */
+        agent->tls_work->agent = NULL; /* agent_tls_on_done() frees the worker's result. */
         agent->tls_work = NULL;
     }
 }

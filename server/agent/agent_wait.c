@@ -1,5 +1,5 @@
-/* Requests that wait for the agent: until a service's definition changes
- * (/v1/agent/service/:id?hash), or until the catalog has what they changed. */
+/* Manages requests that wait for the agent. A request waits either for a service definition to
+ * change (/v1/agent/service/:id?hash), or for its own change to reach the catalog and the disk. */
 
 #include "server/agent/agent.h"
 
@@ -54,7 +54,8 @@ void agent_wait_cancel(struct agent_waiter *waiter)
     }
 }
 
-/* How many files are to be on disk, and how many are. A disk that hangs is not waited for. */
+/* Returns the number of disk writes that a new request must wait for. Returns 0 if the disk is
+ * known to hang. */
 static uint64_t wait_asked(const struct agent *agent)
 {
     return agent->store == NULL || agent->store_is_late ? 0 : agent_store_asked(agent->store);
@@ -65,9 +66,9 @@ static uint64_t wait_stored(const struct agent *agent)
     return agent->store == NULL || agent->closing ? UINT64_MAX : agent_store_written(agent->store);
 }
 
-/* Wakes the waiters of a list whose deadline is over, and those that wait for changes before
- * `oldest`, the first one that the catalog lacks, if `stored` files are enough for them. Returns
- * whether a deadline was over. */
+/* Wakes each waiter in `list` that has reached its deadline, or whose changes have reached both the
+ * catalog and the disk. `oldest` is the first change that the catalog lacks, and `stored` is the
+ * number of finished disk writes. Returns whether any waiter reached its deadline. */
 static bool wait_wake(struct agent_waiter *list, uint64_t now_ms, uint64_t oldest, uint64_t stored)
 {
     struct agent_waiter woken = {.next = &woken, .previous = &woken};
@@ -78,7 +79,7 @@ static bool wait_wake(struct agent_waiter *list, uint64_t now_ms, uint64_t oldes
         if (it->deadline_ms <= now_ms || (it->generation < oldest && it->stored <= stored)) {
             due = due || it->deadline_ms <= now_ms;
             agent_wait_cancel(it);
-            wait_append(&woken, it); /* Another one's callback may still cancel it. */
+            wait_append(&woken, it); /* Another waiter's callback may still cancel this one. */
         }
     }
     while (woken.next != &woken) {
@@ -113,7 +114,8 @@ void agent_wake_soon(struct agent *agent)
     }
 }
 
-/* Whether the agent sends nothing now: the last write failed, and the delay is not over. */
+/* Returns whether the agent is currently sending nothing, because it is shutting down, leaving, or
+ * backing off after a failure. */
 static bool agent_sync_rests(const struct agent *agent)
 {
     return agent->closing || agent->leaving || uv_now(agent->loop) < agent->retry_at_ms;
@@ -159,7 +161,7 @@ void agent_on_wait_timer(uv_timer_t *timer)
     const uint64_t now_ms = uv_now(agent->loop);
 
     if (wait_wake(&agent->sync_waiters, now_ms, 0, 0)) {
-        /* Until a write succeeds no other request waits for it. */
+        /* Later requests skip the wait until a write completes again. */
         agent->sync_is_late =
             agent->sync_is_late || agent_sync_oldest(agent) <= agent->next_generation;
         agent->store_is_late = wait_stored(agent) < wait_asked(agent);

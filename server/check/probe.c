@@ -1,3 +1,5 @@
+/* Runs one HTTP or TCP check, follows redirects, and builds the check's output. */
+
 #include "server/check/probe.h"
 
 #include <assert.h>
@@ -14,29 +16,30 @@
 #define PROBE_MAGIC 0x50524F42u
 
 enum {
-    PROBE_RESPONSE_BYTES_MAX = 1 << 20, /* then the answer counts as complete */
+    /* An HTTP check stops reading after this many bytes and treats the response as complete. */
+    PROBE_RESPONSE_BYTES_MAX = 1 << 20,
 };
 
 struct probe {
     uint32_t magic;
     uv_loop_t *loop;
-    uv_timer_t timer; /* the first tick starts the probe, the second is the time-out */
+    uv_timer_t timer; /* fires once to start the probe, and again at the timeout */
     uint64_t timeout_ms;
     bool begun;
-    bool over; /* done was called, or the probe cancelled; libuv still closes its handles */
+    bool over; /* The probe has finished or was cancelled, and libuv is closing its handles. */
 
     bool http;
-    struct buffer url;     /* the registration's own, for the output text */
-    struct buffer current; /* after redirects; "host:port" for TCP */
+    struct buffer url;     /* the URL from the check definition, used in the output */
+    struct buffer current; /* the URL after any redirects, or "host:port" for a TCP check */
     unsigned redirects;
     struct probe_request request;
     struct answer answer;
     uint64_t output_bytes_max;
     struct buffer output;
 
-    struct tls_context *tls_context; /* borrowed: the agent's, which outlives its probes */
+    struct tls_context *tls_context; /* borrowed from the agent, which outlives its probes */
     struct probe_stream_target target;
-    struct probe_stream *stream; /* NULL: none */
+    struct probe_stream *stream; /* NULL if there is no connection */
 
     probe_done done;
     void *context;
@@ -55,7 +58,7 @@ const char *probe_status_text(enum probe_status status)
     return "critical";
 }
 
-/* --- life --- */
+/* --- finishing --- */
 
 static void probe_on_timer_closed(uv_handle_t *handle)
 {
@@ -98,7 +101,8 @@ void probe_cancel(struct probe *probe)
     probe_end(probe);
 }
 
-/* An HTTP check's errors begin with `Get "http://...": `, as Go's client says it. */
+/* Finishes the probe as critical. For an HTTP check, the output starts with `Get "http://...": `,
+ * like the errors of Go's HTTP client. */
 static void probe_fail(struct probe *probe, const char *text)
 {
     buffer_clear(&probe->output);
@@ -117,7 +121,7 @@ static void probe_fail(struct probe *probe, const char *text)
     probe_finish(probe, PROBE_CRITICAL);
 }
 
-/* --- the answer --- */
+/* --- the response --- */
 
 static void probe_ask(struct probe *probe);
 
@@ -126,7 +130,7 @@ static bool probe_is_method(const struct probe *probe, struct slice method)
     return slice_equal(buffer_slice(&probe->request.method), method);
 }
 
-/* Before a redirect is followed: takes out of the request what only the check's own host may
+/* Prepares the request for a redirect by removing the headers that only the original host may
  * see. */
 static void probe_lead_to(struct probe *probe, bool named, bool with_body)
 {
@@ -137,11 +141,12 @@ static void probe_lead_to(struct probe *probe, bool named, bool with_body)
     if (probe_url_parse(buffer_slice(&probe->url), &first, &problem) &&
         probe_url_parse(buffer_slice(&probe->current), &to, &problem)) {
         probe_request_redirect(&probe->request, &first, &to, named, with_body);
-    } /* If one is no URL, probe_ask refuses it. */
+    } /* If the new URL is invalid, probe_ask() rejects it. */
     buffer_deinit(&problem);
 }
 
-/* Whether the answer is a redirect to follow; then `current` is the new address. */
+/* If the response is a redirect that should be followed, sets `current` to the new URL and returns
+ * true. */
 static bool probe_redirect(struct probe *probe)
 {
     const unsigned code = answer_status(&probe->answer);
@@ -159,7 +164,7 @@ static bool probe_redirect(struct probe *probe)
     struct probe_url base;
     struct buffer next = {0};
     const bool parsed = probe_url_parse(buffer_slice(&probe->current), &base, &next);
-    assert(parsed); /* We asked it. */
+    assert(parsed); /* We have already sent a request to this URL. */
     (void)parsed;
     probe_url_resolve(&base, location, &next);
     buffer_deinit(&probe->current);
@@ -219,8 +224,8 @@ static void probe_on_end(void *context, const char *problem)
 {
     struct probe *probe = probe_of(context);
 
-    /* The end of the connection is the end of a body without a length. When a body is cut short,
-     * the status counts nevertheless. */
+    /* A body without a declared length ends when the connection closes. The status also counts if
+     * the body was cut short. */
     if (probe->http && answer_has_status(&probe->answer)) {
         probe_answered(probe);
     } else {
@@ -240,7 +245,7 @@ static void probe_on_connect(void *context)
     probe_finish(probe, PROBE_PASSING);
 }
 
-/* --- the question --- */
+/* --- the request --- */
 
 static bool probe_set_target(struct probe *probe, struct slice host, struct slice port)
 {
@@ -248,7 +253,8 @@ static bool probe_set_target(struct probe *probe, struct slice host, struct slic
            slice_copy_text(port, probe->target.port, sizeof(probe->target.port));
 }
 
-/* Sets the target and writes the request, or says in `problem` why it cannot. */
+/* Sets the connection target and builds the request. On failure, appends the reason to
+ * `problem`. */
 static void probe_prepare_http(struct probe *probe, struct buffer *request, struct buffer *problem)
 {
     struct probe_url url;
@@ -287,7 +293,8 @@ static void probe_prepare_tcp(struct probe *probe, struct buffer *problem)
     }
 }
 
-/* Asks `current`: to begin with, and again after a redirect. */
+/* Connects to `current` and sends the request. This is called at the start and after each
+ * redirect. */
 static void probe_ask(struct probe *probe)
 {
     static const struct probe_stream_events events = {
@@ -333,7 +340,8 @@ static void probe_timed_out(struct probe *probe)
         probe_fail(probe, text.failed ? "i/o timeout" : text.data);
         buffer_deinit(&text);
     } else {
-        /* Critical even after a 200: the service hangs. (Consul goes by the status alone.) */
+        /* A timeout is critical even after a 200 status, because the service is hanging. Consul
+         * considers only the status. */
         probe_fail(probe, answer_has_status(&probe->answer)
                               ? "context deadline exceeded (Client.Timeout or context cancellation "
                                 "while reading body)"
@@ -358,7 +366,7 @@ static void probe_on_timer(uv_timer_t *timer)
     }
 }
 
-/* --- start --- */
+/* --- starting --- */
 
 static uint64_t probe_output_bytes_max(const struct probe_spec *spec)
 {
@@ -388,8 +396,8 @@ struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_
     probe->redirects = spec->disable_redirects ? PROBE_REDIRECTS_MAX : 0;
     probe->tls_context = spec->tls;
     probe->target.tls_skip_verify = spec->tls_skip_verify;
-    /* A name that is too long for any certificate becomes "": the certificate must be for the
-     * host. */
+    /* A name that is too long for any certificate becomes "", so the certificate must then match
+     * the URL's host. */
     (void)slice_copy_text(spec->tls_server_name, probe->target.tls_server_name,
                           sizeof(probe->target.tls_server_name));
     buffer_append_slice(&probe->url, probe->http ? spec->http : spec->tcp);
@@ -398,10 +406,10 @@ struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_
 
     /* Start from a timer, so that `done` is never called from inside this function. */
     int rc = uv_timer_init(loop, &probe->timer);
-    assert(rc == 0); /* Cannot fail. */
+    assert(rc == 0); /* uv_timer_init() cannot fail. */
     probe->timer.data = probe;
     rc = uv_timer_start(&probe->timer, probe_on_timer, 0, 0);
-    assert(rc == 0); /* Fails for closing handles only. */
+    assert(rc == 0); /* uv_timer_start() fails only for a closing handle. */
     (void)rc;
     return probe;
 }

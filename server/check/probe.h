@@ -1,9 +1,9 @@
 #ifndef SERVER_CHECK_PROBE_H
 #define SERVER_CHECK_PROBE_H
 
-/* One run of an HTTP or TCP health check: connects (probe_stream), asks (probe_url, probe_request),
- * reads the answer, and reports the status with Consul's output text. What the other side sends is
- * untrusted and bounded. */
+/* One run of an HTTP or TCP health check. A probe connects, sends the request, reads the response
+ * and reports a status with the same output text as Consul. The response is untrusted, and its size
+ * is limited. */
 
 #include <jansson.h>
 #include <stdint.h>
@@ -14,38 +14,46 @@
 #include "server/net/tls.h"
 
 enum {
-    PROBE_OUTPUT_BYTES_MAX = 64 * 1024, /* the last bytes of a longer body are kept, as in Consul */
+    /* Maximum size of the response body in an HTTP check's output. As in Consul, only the end of a
+     * longer body is retained. */
+    PROBE_OUTPUT_BYTES_MAX = 64 * 1024,
     PROBE_OUTPUT_BYTES_DEFAULT = 4096,
+    /* Maximum number of redirects that an HTTP check follows. */
     PROBE_REDIRECTS_MAX = 10,
 };
 
 enum probe_status { PROBE_PASSING, PROBE_WARNING, PROBE_CRITICAL };
+/* Returns the static name of a status: "passing", "warning" or "critical". */
 const char *probe_status_text(enum probe_status status);
 
-/* Borrowed for probe_start only. */
+/* Describes a probe. Everything is borrowed only for the call to probe_start(), except `tls`, which
+ * must outlive the probe. */
 struct probe_spec {
-    struct slice http; /* URL, or empty */
-    struct slice tcp;  /* "host:port", or empty */
+    struct slice http; /* URL of an HTTP check, or empty */
+    struct slice tcp;  /* "host:port" of a TCP check, or empty */
     struct slice method;
     struct slice body;
-    const json_t *header; /* object of lists of strings, or NULL */
+    const json_t *header; /* JSON object of string arrays, or NULL */
     uint64_t timeout_ms;
-    uint64_t output_bytes_max; /* 0: PROBE_OUTPUT_BYTES_DEFAULT */
+    uint64_t output_bytes_max; /* 0 for PROBE_OUTPUT_BYTES_DEFAULT */
     bool disable_redirects;
-    struct tls_context *tls; /* for https://; NULL: such a check is critical */
+    struct tls_context *tls; /* If this is NULL, an https:// check is critical. */
     bool tls_skip_verify;
-    struct slice tls_server_name; /* empty: the URL's host */
+    struct slice tls_server_name; /* if empty, the URL's host is used */
 };
 
 struct probe;
 
-/* `done` is called once, on the loop, never from inside probe_start; `output` is borrowed. The
- * probe is gone after it. NULL without memory. */
+/* Receives the result of a probe. `output` is borrowed for the call. The probe frees itself
+ * afterwards and must not be cancelled any more. */
 typedef void (*probe_done)(void *context, enum probe_status status, struct slice output);
+/* Starts a probe. spec->timeout_ms must be positive. `done` is called once on the event loop, never
+ * before this function returns. An invalid URL, a network error or a timeout is reported as
+ * critical. Returns NULL if memory runs out. */
 struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_done done,
                           void *context);
-/* Ends it without calling `done`. It is freed when libuv has closed its handles: the loop must go
- * on. */
+/* Stops a probe without calling `done`. The probe is freed when libuv has closed its handles, so
+ * the event loop must keep running. */
 void probe_cancel(struct probe *probe);
 
 #endif

@@ -1,10 +1,12 @@
+/* Builds the HTTP request of a health check from an untrusted definition. */
+
 #include "server/check/probe_request.h"
 
 #include <string.h>
 
 #include "server/base/json.h"
 
-/* RFC 9110, 5.6.2. */
+/* Returns whether `text` is an HTTP token (RFC 9110, section 5.6.2). */
 static bool probe_token_is_valid(struct slice text)
 {
     for (size_t i = 0; i < text.size; i++) {
@@ -26,8 +28,8 @@ static bool probe_value_is_valid(struct slice text)
     return true;
 }
 
-/* Headers that a redirect to another host must not take along: Go's list, and those for proxies and
- * Consul's tokens. */
+/* Returns whether a header must not follow a redirect to another host. The list is Go's, plus the
+ * headers for proxy credentials and Consul tokens. */
 static bool probe_header_is_secret(struct slice name)
 {
     static const char *const secrets[] = {"Authorization",    "Cookie",
@@ -76,7 +78,7 @@ static void probe_request_add_all(struct probe_request *request, const json_t *h
     bool accept_given = false;
     union {
         const json_t *in;
-        json_t *out; /* jansson's iteration takes a pointer to non-const, though it only reads */
+        json_t *out; /* Jansson's iteration requires a non-const pointer, although it only reads. */
     } pun = {.in = header};
     const char *name;
     json_t *values;
@@ -127,7 +129,7 @@ void probe_request_redirect(struct probe_request *request, const struct probe_ur
 {
     request->without_body = !with_body;
     if (named) {
-        buffer_clear(&request->host); /* The header named the host of the old address. */
+        buffer_clear(&request->host); /* The Host header applied to the previous URL. */
     }
     if (!probe_url_is_below(to, first)) {
         buffer_clear(&request->secret);
@@ -135,7 +137,8 @@ void probe_request_redirect(struct probe_request *request, const struct probe_ur
     }
 }
 
-/* Sends name and password of the URL, unless the registration has an Authorization of its own. */
+/* Adds Basic authentication from the URL's user name and password, unless the definition has its
+ * own Authorization header. */
 static void probe_request_authorize(const struct probe_request *request,
                                     const struct probe_url *url, struct buffer *out)
 {

@@ -1,8 +1,8 @@
 #ifndef SERVER_CHECK_PROBE_REQUEST_H
 #define SERVER_CHECK_PROBE_REQUEST_H
 
-/* The request of an HTTP check. Method, headers and body come from the registration and are
- * untrusted: methods and headers that could end a line or the request early are left out. */
+/* Builds the request of an HTTP check. The method, headers and body come from the check definition
+ * and are untrusted. A method or header that could end a line or the request early is ignored. */
 
 #include <jansson.h>
 
@@ -12,29 +12,33 @@
 
 struct probe_request {
     struct buffer method;
-    struct buffer header; /* lines, each with its CRLF */
-    struct buffer secret; /* lines that only the check's own host may see: Authorization, Cookie */
-    bool authorized;      /* the registration has an Authorization of its own */
-    struct buffer host;   /* the registration's own Host, or empty: the URL's */
+    struct buffer header; /* header lines, each ending in CRLF */
+    /* Header lines that only the original host may see, such as Authorization and Cookie. */
+    struct buffer secret;
+    bool authorized;    /* The definition has its own Authorization header. */
+    struct buffer host; /* Host header from the definition; if empty, the URL's host is used */
     struct buffer body;
-    bool without_body; /* the body was for the address before the redirect */
+    bool without_body; /* A redirect has dropped the body. */
 };
 
-/* Copies all. `method` "" or not a token means GET; `header` is an object of lists of strings, or
- * NULL. A failed allocation shows in probe_request_write. */
+/* Initializes a request with copies of the arguments. A `method` that is empty or not a valid HTTP
+ * token means GET. `header` is a JSON object of string arrays, or NULL. A failed allocation is
+ * reported later by probe_request_write(). Release the request with probe_request_deinit(). */
 void probe_request_init(struct probe_request *request, struct slice method, const json_t *header,
                         struct slice body);
+/* Frees the request's buffers, but not the struct itself. */
 void probe_request_deinit(struct probe_request *request);
 
-/* Follows a redirect to `to`, with Go's rules for what is sent there. `named`: the answer named the
- * host, so a Host header of the registration does not count any more. Credentials only go to the
- * host of `first`, the registration's URL, and once left out they stay out. `with_body`: the next
- * request has the body. */
+/* Adjusts the request for a redirect to `to`, following Go's rules. `first` is the URL in the check
+ * definition. Credentials are removed permanently unless probe_url_is_below(to, first). `named`
+ * means that the redirect specified a host, so the definition's Host header is dropped. `with_body`
+ * says whether the next request includes the body. Cannot fail. */
 void probe_request_redirect(struct probe_request *request, const struct probe_url *first,
                             const struct probe_url *to, bool named, bool with_body);
 
-/* Appends the request for `url`: as Consul's agent sends it, but for Accept-Encoding, since we
- * could not unpack what came. Without memory `out` is marked as failed. */
+/* Appends the request for `url` to `out`. It matches the request of a Consul agent, except that it
+ * has no Accept-Encoding header, because we do not decompress responses. Sets `out->failed` if
+ * memory runs out now or ran out in probe_request_init(). */
 void probe_request_write(const struct probe_request *request, const struct probe_url *url,
                          struct buffer *out);
 

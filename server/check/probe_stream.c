@@ -1,3 +1,5 @@
+/* Implements the connection of a health check: name lookup, connecting, TLS and reading. */
+
 #include "server/check/probe_stream.h"
 
 #include <assert.h>
@@ -17,8 +19,8 @@ struct probe_stream {
     uv_loop_t *loop;
     uv_getaddrinfo_t lookup;
     struct stream tcp;
-    bool looking_up; /* libuv has the request */
-    bool closed;     /* by the owner; libuv has still to call back */
+    bool looking_up; /* A name lookup is in progress. */
+    bool closed; /* The caller has closed the stream, but libuv callbacks may still be pending. */
 
     struct probe_stream_target target;
     struct buffer request;
@@ -28,11 +30,12 @@ struct probe_stream {
     struct sockaddr_storage addresses[PROBE_ADDRESSES_MAX];
     size_t address_count;
     size_t address_next;
-    struct errmsg first_error; /* of the first address, in Go's words; "": none yet */
+    /* Go's error message for the first address, or "" if none has failed. */
+    struct errmsg first_error;
     char read_buffer[PROBE_READ_BYTES];
 };
 
-/* --- life --- */
+/* --- closing --- */
 
 static void probe_stream_free_when_idle(struct probe_stream *stream)
 {
@@ -74,20 +77,21 @@ void probe_stream_close(struct probe_stream *stream)
     assert(!stream->closed);
     stream->closed = true;
     if (stream->looking_up) {
-        (void)uv_cancel((uv_req_t *)&stream->lookup); /* Too late: the callback comes anyway. */
+        /* The callback runs whether or not the cancellation succeeds. */
+        (void)uv_cancel((uv_req_t *)&stream->lookup);
     }
     stream_close(&stream->tcp);
     probe_stream_free_when_idle(stream);
 }
 
-/* The stream may be gone afterwards. */
+/* Reports the end of the connection. The stream may have been freed when this returns. */
 static void probe_stream_end(struct probe_stream *stream, const char *problem)
 {
     assert(!stream->closed);
     stream->events->on_end(stream->context, problem);
 }
 
-/* Go's words for errors of the system: these begin with a small letter. */
+/* Returns Go's message for a system error. Go's messages start with a lowercase letter. */
 static const char *probe_stream_errno_text(int uv_code)
 {
     switch (uv_code) {
@@ -133,7 +137,7 @@ static void probe_stream_on_read(struct stream *tcp, ssize_t count)
     }
 }
 
-/* Sends the request over the connection, which is secure now if it has to be. */
+/* Sends the request. The TLS handshake, if any, has completed. */
 static void probe_stream_ask(struct probe_stream *stream)
 {
     int rc = stream_read_start(&stream->tcp);
@@ -179,7 +183,8 @@ static void probe_stream_connected(struct probe_stream *stream)
 
 /* --- connecting --- */
 
-/* "dial tcp 127.0.0.1:80: connect: ..." or "dial tcp [::1]:80: connect: ...". */
+/* Formats a connection error like Go: "dial tcp 127.0.0.1:80: connect: ..." or "dial tcp [::1]:80:
+ * connect: ...". */
 static void probe_stream_explain(const struct sockaddr_storage *address, int uv_code,
                                  struct errmsg *err)
 {
@@ -201,8 +206,8 @@ static void probe_stream_explain(const struct sockaddr_storage *address, int uv_
     }
 }
 
-/* An address did not answer: tries the next one. After the last one, reports the error of the
- * first. */
+/* Handles a failed connection attempt by trying the next address. If none is left, reports the
+ * error of the first address. */
 static void probe_stream_address_failed(struct probe_stream *stream, int uv_code)
 {
     if (stream->first_error.text[0] == '\0') {
@@ -210,7 +215,7 @@ static void probe_stream_address_failed(struct probe_stream *stream, int uv_code
                              &stream->first_error);
     }
     if (stream->address_next < stream->address_count) {
-        stream_close(&stream->tcp); /* probe_stream_on_closed tries the next one. */
+        stream_close(&stream->tcp); /* probe_stream_on_closed() tries the next address. */
     } else {
         probe_stream_end(stream, stream->first_error.text);
     }
@@ -290,7 +295,8 @@ int probe_stream_open(uv_loop_t *loop, const struct probe_stream_target *target,
     stream->events = events;
     stream->context = context;
     stream->lookup.data = stream;
-    /* Numeric addresses are looked up, too: getaddrinfo answers them without a query. */
+    /* Numeric addresses take the same path, because getaddrinfo() converts them without a DNS
+     * query. */
     const int rc = uv_getaddrinfo(loop, &stream->lookup, probe_stream_on_lookup,
                                   stream->target.host, stream->target.port, &hints);
     if (rc != 0) {

@@ -1,9 +1,9 @@
 #ifndef SERVER_CHECK_PROBE_STREAM_H
 #define SERVER_CHECK_PROBE_STREAM_H
 
-/* One connection of a check, on libuv: looks the name up, connects to the first address that
- * answers, sends the request and hands over what comes back, in TLS where the check asks for it.
- * The owner limits the time. */
+/* The TCP or TLS connection of a health check. It resolves the host name, connects to the first
+ * address that accepts, sends the request and passes on the received bytes. The caller is
+ * responsible for the timeout. */
 
 #include <stdbool.h>
 #include <uv.h>
@@ -15,38 +15,45 @@
 #include "server/net/tls.h"
 
 enum {
-    PROBE_ADDRESSES_MAX = 8, /* of one name, tried in order */
+    /* Maximum number of IP addresses that a check tries for one host name. */
+    PROBE_ADDRESSES_MAX = 8,
 };
 
 struct probe_stream_target {
-    char host[PROBE_HOST_BYTES_MAX + 1]; /* name or address, without brackets */
+    char host[PROBE_HOST_BYTES_MAX + 1]; /* host name or IP address, without brackets */
     char port[PROBE_PORT_BYTES_MAX + 1];
-    struct tls_context *tls;                        /* NULL: no TLS; borrowed until the close */
-    char tls_server_name[PROBE_HOST_BYTES_MAX + 1]; /* "": the host */
+    struct tls_context *tls; /* NULL for plain TCP; borrowed until the stream is closed */
+    char tls_server_name[PROBE_HOST_BYTES_MAX + 1]; /* if empty, `host` is used */
     bool tls_skip_verify;
 };
 
-/* Called on the loop, never from inside probe_stream_open. Each of them may close the stream. */
+/* The callbacks of a stream. They run on the event loop and never inside probe_stream_open(). Each
+ * of them may close the stream. */
 struct probe_stream_events {
-    /* Connected, when there is no request: nothing else will come. */
+    /* Called when the connection is established, but only if the request is empty. No other
+     * callback follows. */
     void (*on_connect)(void *context);
-    /* Bytes from the other side; borrowed. */
+    /* Delivers received bytes, which are borrowed for the call. */
     void (*on_receive)(void *context, struct slice bytes);
-    /* No more will come; the owner closes the stream in this call. `problem` (borrowed) is what Go
-     * says of it, "EOF" for an orderly end. */
+    /* Called when the connection has ended or failed. The callback must close the stream. `problem`
+     * is Go's message for the cause, or "EOF" after a normal close. It is borrowed for the call. */
     void (*on_end)(void *context, const char *problem);
 };
 
 struct probe_stream;
 
-/* Copies the target, borrows `events` and `context` until the close, takes the bytes of `request`
- * (empty: only connects). Returns 0 or libuv's code, and then `*out` is untouched. */
+/* Starts connecting to `target`, which is copied. `events` and `context` are borrowed until the
+ * stream is closed. If `request` is empty, the stream only connects.
+ *
+ * On success, returns 0, takes over the memory of `request` and stores the stream in `out`; the
+ * caller releases it with probe_stream_close(). On failure, returns a libuv error code and changes
+ * neither `request` nor `*out`. */
 int probe_stream_open(uv_loop_t *loop, const struct probe_stream_target *target,
                       struct buffer *request, const struct probe_stream_events *events,
                       void *context, struct probe_stream **out);
 
-/* Nothing is called any more; NULL is accepted. The memory lives until libuv has closed what it
- * holds, so the loop must go on. */
+/* Closes the stream. No callback is called afterwards. The memory is freed when libuv has finished
+ * with it, so the event loop must keep running. Accepts NULL. */
 void probe_stream_close(struct probe_stream *stream);
 
 #endif

@@ -1,3 +1,5 @@
+/* Parses and resolves the URLs and addresses of HTTP and TCP checks. */
+
 #include "server/check/probe_url.h"
 
 #include <assert.h>
@@ -22,7 +24,8 @@ bool probe_port_is_valid(struct slice port)
     return value <= UINT16_MAX;
 }
 
-/* Control characters are part of no URL, and a line break would end the request's first line. */
+/* Returns whether `text` contains control characters. They are invalid in a URL, and a line break
+ * would end the request line early. */
 static bool probe_url_has_control(struct slice text)
 {
     for (size_t i = 0; i < text.size; i++) {
@@ -33,7 +36,8 @@ static bool probe_url_has_control(struct slice text)
     return false;
 }
 
-/* Size of the authority, at which `text` begins: up to the path, the query or the fragment. */
+/* Returns the length of the authority at the start of `text`. It ends at the path, query or
+ * fragment. */
 static size_t probe_authority_size(struct slice text)
 {
     size_t size = 0;
@@ -44,7 +48,7 @@ static size_t probe_authority_size(struct slice text)
     return size;
 }
 
-/* As Go's validUserinfo, and each '%' begins an escape. */
+/* Applies the rules of Go's validUserinfo(), and also requires each '%' to start a valid escape. */
 static bool probe_user_is_valid(struct slice user)
 {
     for (size_t i = 0; i < user.size; i++) {
@@ -104,7 +108,7 @@ bool probe_url_parse(struct slice text, struct probe_url *out, struct buffer *pr
     return true;
 }
 
-/* Whether the location begins with a scheme, so that the base does not matter. */
+/* Returns whether the location starts with a scheme, which makes the base URL irrelevant. */
 static bool probe_location_is_absolute(struct slice location)
 {
     for (size_t i = 0; i < location.size; i++) {
@@ -161,7 +165,7 @@ void probe_url_put_user(struct buffer *out, const struct probe_url *url)
             const int high = slice_hex(user.data[i + 1]);
             const int low = slice_hex(user.data[i + 2]);
 
-            assert(high >= 0); /* probe_user_is_valid looked at both. */
+            assert(high >= 0); /* probe_user_is_valid() has checked both digits. */
             assert(low >= 0);
             buffer_append_char(out, (char)(high << 4 | low));
             i += 2;
@@ -177,7 +181,7 @@ void probe_url_put_user(struct buffer *out, const struct probe_url *url)
 bool probe_url_is_below(const struct probe_url *url, const struct probe_url *base)
 {
     const struct slice host = url->host;
-    const size_t more = host.size - base->host.size; /* If it is longer. */
+    const size_t more = host.size - base->host.size; /* only used if `host` is longer */
 
     if (!slice_equal(probe_url_port(url), probe_url_port(base)) ||
         (probe_url_is_secure(base) && !probe_url_is_secure(url))) {
@@ -190,8 +194,8 @@ bool probe_url_is_below(const struct probe_url *url, const struct probe_url *bas
            slice_equal_nocase(slice_from(host.data + more, base->host.size), base->host);
 }
 
-/* The part of the base's path that a relative location is appended to: all of it when the location
- * is a query alone, otherwise up to the last slash. */
+/* Returns the part of the base path to which a relative location is appended. That is the whole
+ * path if the location is only a query, and otherwise the path up to its last slash. */
 static struct slice probe_url_folder(const struct probe_url *base, struct slice location)
 {
     const char *query = memchr(base->path.data, '?', base->path.size);

@@ -1,8 +1,8 @@
 #ifndef SERVER_CHECK_PROBE_URL_H
 #define SERVER_CHECK_PROBE_URL_H
 
-/* What a check asks, taken apart: URLs of HTTP checks, "host:port" of TCP checks. Texts come from
- * registrations and from redirects, so all of it is untrusted. */
+/* Parses the targets of health checks: the URL of an HTTP check and the "host:port" of a TCP check.
+ * The input comes from check definitions and redirects, so it is untrusted. */
 
 #include <stdbool.h>
 
@@ -10,44 +10,51 @@
 #include "kv/util/slice.h"
 
 enum {
-    PROBE_HOST_BYTES_MAX = 255, /* of what is asked: longer names do not resolve */
+    /* Maximum length of a check's host name. Longer names cannot be resolved. */
+    PROBE_HOST_BYTES_MAX = 255,
+    /* Maximum number of digits in a check's port. */
     PROBE_PORT_BYTES_MAX = 5,
 };
 
-/* "http://host:port/path?query" in parts, which borrow from the text. */
+/* The parts of a URL such as "http://host:port/path?query". They point into the parsed text. */
 struct probe_url {
     struct slice scheme;
-    struct slice user;      /* "name:password" in front of an '@', escaped; or empty */
-    struct slice authority; /* as written behind it: what Host says */
-    struct slice host;      /* without brackets */
-    struct slice port;      /* "": the scheme's */
-    struct slice path;      /* from the first '/', '?' or the end; the fragment is cut off */
+    struct slice user;      /* percent-encoded "name:password" before the '@', or empty */
+    struct slice authority; /* host and port as written, for the Host header */
+    struct slice host;      /* without the brackets of an IPv6 address */
+    struct slice port;      /* empty for the scheme's default port */
+    struct slice path;      /* path and query without the fragment; may be empty */
 };
 
-/* False when it is no URL that could be asked; then `problem` gets Go's text for it. */
+/* Parses an http:// or https:// URL. The slices in `out` point into `text`. Returns false and
+ * appends Go's error message to `problem` if the URL is invalid or has another scheme. */
 bool probe_url_parse(struct slice text, struct probe_url *out, struct buffer *problem);
-bool probe_url_is_secure(const struct probe_url *url); /* https:// */
-/* As written, or the scheme's. */
+/* Returns whether the URL's scheme is https. The comparison ignores case. */
+bool probe_url_is_secure(const struct probe_url *url);
+/* Returns the URL's port, or the scheme's default ("80" or "443"). The result is borrowed. */
 struct slice probe_url_port(const struct probe_url *url);
 
-/* Appends the URL with "***" in place of a password, as Go tells it: for outputs, which everybody
- * can read in the catalog. */
+/* Appends `url` with its password replaced by "***", as Go does. Use it for check output, which is
+ * widely readable in the catalog. */
 void probe_url_put_masked(struct buffer *out, struct slice url);
-/* Appends "name:password" with its escapes resolved. */
+/* Appends the decoded "name:password" of a parsed URL. The colon is added if there is no
+ * password. */
 void probe_url_put_user(struct buffer *out, const struct probe_url *url);
 
-/* Whether `url` leads to the host of `base`, or to one whose name ends in that, at the same port
- * and with no less protection: who may be told what `base`'s may. */
+/* Returns whether credentials for `base` may also be sent to `url`. That requires the same host or
+ * a subdomain of it, the same port, and no downgrade from https to http. */
 bool probe_url_is_below(const struct probe_url *url, const struct probe_url *base);
 
-/* Whether a redirect's location begins with a scheme or names a host: nothing of the base's host is
- * needed. */
+/* Returns whether a redirect location specifies its own host, that is, whether it starts with a
+ * scheme or with "//". */
 bool probe_location_names_host(struct slice location);
 
-/* Appends to `out` where a redirect from `base` to `location` leads (RFC 3986, 5.2). Dot segments
- * stay for the server to resolve. What comes out may be no URL: parse it. */
+/* Resolves a redirect `location` against `base` (RFC 3986, section 5.2) and appends the result to
+ * `out`. Dot segments are left for the server to resolve. The result may be invalid, so the caller
+ * must parse it. */
 void probe_url_resolve(const struct probe_url *base, struct slice location, struct buffer *out);
 
+/* Returns whether `port` is a decimal number from 0 to 65535 with at most five digits. */
 bool probe_port_is_valid(struct slice port);
 
 #endif

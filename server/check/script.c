@@ -1,3 +1,5 @@
+/* Runs the program of a script check and collects its output and exit status. */
+
 #include "server/check/script.h"
 
 #include <assert.h>
@@ -24,31 +26,32 @@ struct script {
     uv_loop_t *loop;
     uv_work_t work;
     uv_timer_t timer;
-    uv_poll_t exit;   /* the pidfd: readable when the process has ended */
-    uv_poll_t output; /* the pipe's reading end */
-    unsigned handles; /* how many of these three are open */
-    bool working;     /* a worker is starting the process */
+    uv_poll_t exit;   /* polls the pidfd, which becomes readable when the process exits */
+    uv_poll_t output; /* polls the read end of the output pipe */
+    unsigned handles; /* how many of the three handles above are open */
+    bool working;     /* A worker thread is starting the process. */
     bool reported;
     bool cancelled;
-    bool gone; /* the process has ended and was reaped, or never started */
+    bool gone; /* The process has exited and been reaped, or it never started. */
 
-    char **args; /* NULL at the end; owned */
+    char **args; /* owned, NULL-terminated argv */
     uint64_t timeout_ms;
     uint64_t output_bytes_max;
     uint64_t open_files;
     struct script_handlers handlers;
 
-    /* The worker's result. */
-    pid_t pid; /* also the process group; 0: not started */
+    /* The worker thread sets the next four fields. */
+    pid_t pid; /* also the process group id; 0 if the process has not started */
     int pipe_fd;
     int pid_fd;
-    int error; /* errno of a failed start */
+    int error; /* errno value if the process could not be started */
 
-    struct buffer text; /* at most twice output_bytes_max: cut when it grows beyond */
-    uint64_t written;   /* bytes received so far */
+    /* The output so far. It is trimmed when it exceeds twice output_bytes_max. */
+    struct buffer text;
+    uint64_t written; /* total number of output bytes received */
 };
 
-/* --- life --- */
+/* --- cleanup and cancellation --- */
 
 static void script_free(struct script *script)
 {
@@ -67,7 +70,7 @@ static void script_free_when_idle(struct script *script)
         return;
     }
     if (script->pipe_fd >= 0) {
-        (void)close(script->pipe_fd); /* only read from */
+        (void)close(script->pipe_fd); /* A read-only descriptor has no data to lose. */
     }
     if (script->pid_fd >= 0) {
         (void)close(script->pid_fd);
@@ -99,7 +102,7 @@ static void script_close(struct script *script, uv_handle_t *handle)
     (void)script;
 }
 
-/* The process has ended, and all of its output was read. */
+/* Closes the handles once the process has exited and its output has been read. */
 static void script_end(struct script *script)
 {
     script->gone = true;
@@ -109,12 +112,12 @@ static void script_end(struct script *script)
     script_free_when_idle(script);
 }
 
-/* Kills the process with its group. Only the worker knows the pid while it starts the process: then
- * script_on_spawned kills it. */
+/* Kills the process and its group. While the worker thread is starting the process, the pid is not
+ * available here, so script_on_spawned() kills the process instead. */
 static void script_kill(const struct script *script)
 {
     if (!script->working && script->pid > 0 && !script->gone) {
-        (void)kill(-script->pid, SIGKILL); /* The group may be empty already. */
+        (void)kill(-script->pid, SIGKILL); /* The group may already be empty. */
         (void)kill(script->pid, SIGKILL);  /* The process may not have its own group yet. */
     }
 }
@@ -147,12 +150,13 @@ static void script_cut(struct script *script)
     }
 }
 
-/* Reads the output that is there. False: there will be no more. */
+/* Reads the available output. Returns false at end of file or on an error. */
 static bool script_read(struct script *script)
 {
     char bytes[SCRIPT_READ_BYTES];
 
-    /* The bound keeps a program that never stops writing from blocking the loop. */
+    /* Limit the number of reads, so that a program that never stops writing cannot block the event
+     * loop. */
     for (size_t i = 0; i < SCRIPT_OUTPUT_BYTES_MAX / SCRIPT_READ_BYTES; i++) {
         const ssize_t count = read(script->pipe_fd, bytes, sizeof(bytes));
 
@@ -182,7 +186,7 @@ static void script_on_output(uv_poll_t *poll, int status, int events)
     }
 }
 
-/* --- the end of the process --- */
+/* --- process exit --- */
 
 static void script_report_status(struct script *script, int status)
 {
@@ -214,7 +218,7 @@ static void script_on_exit(uv_poll_t *poll, int status, int events)
     assert(script->magic == SCRIPT_MAGIC);
     const pid_t pid = waitpid(script->pid, &result, WNOHANG);
     if (pid == 0 || (pid < 0 && errno == EINTR)) {
-        return; /* The process has not ended yet. */
+        return; /* The process has not exited yet. */
     }
     script->gone = pid == script->pid;
     script_report_status(script, pid == script->pid ? result : -1);
@@ -234,12 +238,12 @@ static void script_on_timer(uv_timer_t *timer)
     script_report(script, PROBE_CRITICAL, slice_from_text(text));
 }
 
-/* --- the start --- */
+/* --- starting the process --- */
 
-/* Gives the program the limit of open files that the server was started with. The server raises its
- * own, to a billion on some systems, and programs that close every possible descriptor at their
- * start would be busy with that for minutes. posix_spawn has no attribute for limits, so the
- * program has the high one for a moment. */
+/* Lowers the program's open file limit to the value that the agent was started with. The agent
+ * raises its own limit, to a billion on some systems, and a program that closes every possible
+ * descriptor at startup would then take minutes. posix_spawn() cannot set limits, so the program
+ * briefly runs with the high one. */
 static void script_limit_files(const struct script *script)
 {
     struct rlimit limit;
@@ -247,11 +251,13 @@ static void script_limit_files(const struct script *script)
     if (script->open_files > 0 && prlimit(script->pid, RLIMIT_NOFILE, NULL, &limit) == 0 &&
         script->open_files < limit.rlim_cur) {
         limit.rlim_cur = script->open_files;
-        (void)prlimit(script->pid, RLIMIT_NOFILE, &limit, NULL); /* Else it keeps the high one. */
+        /* On failure the program keeps the high limit. */
+        (void)prlimit(script->pid, RLIMIT_NOFILE, &limit, NULL);
     }
 }
 
-/* On a worker: posix_spawn waits until the program is loaded, which may take a disk's time. */
+/* Starts the process. This runs on a worker thread, because posix_spawn() blocks until the program
+ * has been loaded from disk. */
 static void script_spawn(uv_work_t *work)
 {
     struct script *script = work->data;
@@ -266,8 +272,8 @@ static void script_spawn(uv_work_t *work)
     }
     (void)sigemptyset(&none);
     (void)sigfillset(&all);
-    /* These fail only without memory. Then the spawn fails as well, or the program starts without
-     * one of these defaults. */
+    /* The calls below fail only if memory runs out. In that case the spawn fails too, or the
+     * program starts without one of these settings. */
     (void)posix_spawn_file_actions_init(&actions);
     (void)posix_spawn_file_actions_addopen(&actions, STDIN_FILENO, "/dev/null", O_RDONLY, 0);
     (void)posix_spawn_file_actions_adddup2(&actions, fds[1], STDOUT_FILENO);
@@ -292,7 +298,9 @@ static void script_spawn(uv_work_t *work)
     script->pipe_fd = fds[0];
     (void)fcntl(script->pipe_fd, F_SETFL, O_NONBLOCK);
     script->pid_fd = (int)syscall(SYS_pidfd_open, script->pid, 0);
-    if (script->pid_fd < 0) { /* Linux before 5.3, or no descriptors: nobody could wait for it. */
+    /* The kernel is older than Linux 5.3, or no descriptor is free. We cannot wait for the process
+     * without a pidfd, so kill it. */
+    if (script->pid_fd < 0) {
         int ignored;
 
         script->error = errno;
@@ -302,7 +310,7 @@ static void script_spawn(uv_work_t *work)
     }
 }
 
-/* Go's words for a program that cannot be started. */
+/* Reports that the program could not be started, using Go's error messages. */
 static void script_report_error(struct script *script)
 {
     const char *name = script->args[0];
@@ -348,18 +356,19 @@ static void script_on_spawned(uv_work_t *work, int status)
         return;
     }
     if (script->cancelled || script->reported) {
-        script_kill(script); /* It was stopped, or timed out, while the worker started it. */
+        script_kill(script); /* The script was cancelled or timed out while it was being started. */
     }
     if (script_watch(script, &script->exit, script->pid_fd, script_on_exit) != 0) {
         int ignored;
 
         script_kill(script);
-        (void)waitpid(script->pid, &ignored, 0); /* The process was just killed: it ends at once. */
+        /* The process was just killed, so this returns quickly. */
+        (void)waitpid(script->pid, &ignored, 0);
         script_report(script, PROBE_CRITICAL, SLICE_LITERAL("out of memory"));
         script_end(script);
         return;
     }
-    /* If this fails, the output that fits the pipe is read when the process ends. */
+    /* If this fails, the output that fits into the pipe is still read when the process exits. */
     (void)script_watch(script, &script->output, script->pipe_fd, script_on_output);
 }
 
@@ -402,13 +411,13 @@ struct script *script_start(uv_loop_t *loop, const struct script_spec *spec,
     script->pipe_fd = -1;
     script->pid_fd = -1;
     script->work.data = script;
-    (void)uv_timer_init(loop, &script->timer); /* cannot fail */
+    (void)uv_timer_init(loop, &script->timer); /* uv_timer_init() cannot fail. */
     script->timer.data = script;
     script->handles++;
     (void)uv_timer_start(&script->timer, script_on_timer, spec->timeout_ms, 0);
     script->working = true;
     const int rc = uv_queue_work(loop, &script->work, script_spawn, script_on_spawned);
-    assert(rc == 0); /* Fails without a callback only. */
+    assert(rc == 0); /* uv_queue_work() fails only if the callback is NULL. */
     (void)rc;
     return script;
 }

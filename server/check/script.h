@@ -1,9 +1,9 @@
 #ifndef SERVER_CHECK_SCRIPT_H
 #define SERVER_CHECK_SCRIPT_H
 
-/* One run of a script check: a program in a process group of its own. Its exit status is the
- * check's status; both of its outputs, as one and bounded, are the check's output. A worker of
- * libuv's pool starts it, since that may take a disk's time. */
+/* One run of a script check. The program runs in its own process group. Its exit status determines
+ * the check's status, and its combined stdout and stderr become the check's output. A worker thread
+ * starts the program, because loading it may wait for the disk. */
 
 #include <jansson.h>
 #include <stdint.h>
@@ -13,21 +13,28 @@
 #include "server/check/probe.h"
 
 enum {
-    SCRIPT_OUTPUT_BYTES_MAX = 64 * 1024, /* the last bytes of a longer output are kept */
-    SCRIPT_ARGS_MAX = 256,               /* words of one command */
+    /* Maximum size of a script check's output. Only the end of a longer output is retained. */
+    SCRIPT_OUTPUT_BYTES_MAX = 64 * 1024,
+    /* Maximum number of arguments of a script check, including the program. */
+    SCRIPT_ARGS_MAX = 256,
 };
 
 struct script_spec {
-    const json_t *args; /* the program and its arguments: strings; copied */
+    const json_t *args; /* JSON array of strings: the program and its arguments */
     uint64_t timeout_ms;
-    uint64_t output_bytes_max; /* at most SCRIPT_OUTPUT_BYTES_MAX */
-    uint64_t open_files;       /* its limit; 0: this process's, which it never exceeds */
+    uint64_t output_bytes_max; /* from 1 to SCRIPT_OUTPUT_BYTES_MAX */
+    /* Open file limit for the program. If it is 0 or higher than this process's limit, the program
+     * inherits that limit. */
+    uint64_t open_files;
 };
 
-/* `report` is called once, on the loop. Exit status 0 is passing, 1 warning, any other one and
- * death by a signal critical; so is a time-out, which kills the process group. `ended` is called
- * once after that, when the process has ended and the next run may begin; then the script is
- * freed. */
+/* The callbacks of a script, which run on the event loop.
+ *
+ * `report` is called once with the result. Exit status 0 is passing and 1 is warning. Any other
+ * status, death by a signal and a timeout are critical. A timeout also kills the process group.
+ *
+ * `ended` is called once after `report`, when the process has exited and the next run may begin.
+ * The script has been freed by then. */
 struct script_handlers {
     void *context;
     void (*report)(void *context, enum probe_status status, struct slice output);
@@ -36,11 +43,14 @@ struct script_handlers {
 
 struct script;
 
-/* NULL without memory. Calls no handler from inside. */
+/* Starts a script, copying `spec` and `handlers`. No handler is called before this function
+ * returns. The script frees itself when it ends. Returns NULL if memory runs out, or if spec->args
+ * is empty or longer than SCRIPT_ARGS_MAX. A program that cannot be started is reported as
+ * critical. */
 struct script *script_start(uv_loop_t *loop, const struct script_spec *spec,
                             const struct script_handlers *handlers);
-/* Kills the process group and calls no handler any more. Frees the script when the process has
- * ended: the loop must go on. */
+/* Kills the process group. No handler is called afterwards. The script is freed when the process
+ * has exited, so the event loop must keep running. */
 void script_cancel(struct script *script);
 
 #endif

@@ -1,14 +1,17 @@
 #ifndef SERVER_FILTER_FILTER_H
 #define SERVER_FILTER_FILTER_H
 
-/* Consul's filter expressions (?filter=): a parser, and an evaluator over JSON objects. Pure.
+/* Parses Consul's filter expressions (?filter=) and evaluates them against JSON objects. The module
+ * does no I/O. An example:
  *
  *   Meta.role == db and not (Port != 5432 or "v1" in Tags) or Checks.Output matches "lag [0-9]+"
  *
- * Operators bind in this order: not, and, or. Selectors name members of the answer as Consul's
- * documentation lists them; one through a list (Checks.Status) asks for any element. What a map
- * lacks is unequal to everything, is in nothing, and matches every expression (Consul 1.8, as
- * measured). A member that an answer leaves out counts as empty, 0 or false. */
+ * The operators in order of precedence are not, and, or. Selectors name fields of the response, as
+ * listed in Consul's documentation. A selector that passes through a list, such as Checks.Status,
+ * matches if any element does.
+ *
+ * If a map lacks the selected key, == and "in" are false and all other comparisons are true, as
+ * observed in Consul 1.8. A field that the response omits counts as empty, 0 or false. */
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -17,29 +20,36 @@
 #include "kv/util/slice.h"
 
 enum {
-    FILTER_BYTES_MAX = 16 * 1024, /* of an expression */
-    FILTER_MATCHES_MAX = 128,     /* comparisons in an expression */
-    FILTER_DEPTH_MAX = 64,        /* open parentheses, nots and operators that wait for operands */
-    FILTER_PIECES_MAX = 8,        /* of a selector */
-    FILTER_STEPS_MAX = 1024,      /* of all its regular expressions, see regex.h */
+    FILTER_BYTES_MAX = 16 * 1024, /* Maximum length of a filter expression. */
+    FILTER_MATCHES_MAX = 128,     /* Maximum number of comparisons in a filter expression. */
+    /* Maximum number of open parentheses and pending operators at any point in a filter
+     * expression. */
+    FILTER_DEPTH_MAX = 64,
+    FILTER_PIECES_MAX = 8, /* Maximum number of components in a filter selector. */
+    /* Maximum combined size, in steps, of a filter's compiled regular expressions (see regex.h). */
+    FILTER_STEPS_MAX = 1024,
 };
 
-/* What is filtered: whose selectors count. */
+/* The kind of object that is filtered. It determines the valid selectors. */
 enum filter_kind {
     FILTER_NODE,         /* catalog/nodes */
     FILTER_NODE_SERVICE, /* catalog/node, catalog/node-services, agent/services */
     FILTER_INSTANCE,     /* catalog/service */
-    FILTER_CHECK,        /* health/node, checks, state, agent/checks */
+    FILTER_CHECK,        /* health/node, health/checks, health/state, agent/checks */
     FILTER_HEALTH,       /* health/service */
 };
 
 struct filter;
 
-/* Parses. Returns owned, or NULL with Consul's words in `err` (positions as "line:column (offset)",
- * the list of what it expected is left out). */
+/* Parses `expression`, which is borrowed for the call. The caller frees the result with
+ * filter_free(). Returns NULL and fills `err` if the expression is invalid or exceeds a limit, or
+ * if memory runs out. Syntax errors use Consul's messages, with the position as "line:column
+ * (offset)" but without the list of expected tokens. */
 struct filter *filter_new(enum filter_kind kind, struct slice expression, struct errmsg *err);
-void filter_free(struct filter *filter); /* NULL is accepted */
-/* Whether the object passes. */
+/* Frees a filter and its compiled regular expressions. Accepts NULL. */
+void filter_free(struct filter *filter);
+/* Returns whether `object` satisfies the filter. Cannot fail. Matching uses scratch space in the
+ * filter, so two threads must not share one. */
 bool filter_matches(struct filter *filter, const json_t *object);
 
 #endif

@@ -1,4 +1,4 @@
-/* Runs a filter's program over an object. */
+/* Evaluates a parsed filter against a JSON object. */
 
 #include <assert.h>
 #include <string.h>
@@ -11,7 +11,7 @@ static struct slice json_slice(const json_t *value)
                                  : SLICE_EMPTY;
 }
 
-/* A member by a name that may be no C string. */
+/* Looks up a member by a name that need not be NUL-terminated. */
 static const json_t *json_piece(const json_t *object, struct slice name)
 {
     return json_is_object(object) ? json_object_getn(object, name.data, name.size) : NULL;
@@ -51,7 +51,7 @@ static bool value_equals(const struct filter_match *match, const json_t *value)
     return slice_equal(json_slice(value), match->value);
 }
 
-/* One comparison with one value; NULL: the answer leaves it out. */
+/* Evaluates one comparison against one value. `value` is NULL if the object omits the field. */
 static bool value_matches(const struct filter_match *match, const json_t *value)
 {
     switch (match->comparison) {
@@ -75,7 +75,8 @@ static bool value_matches(const struct filter_match *match, const json_t *value)
     return false;
 }
 
-/* From `object` on through the pieces from `piece` on; no list lies on the way. */
+/* Follows the selector from component `piece` onwards, starting at `object`, and evaluates the
+ * comparison. The remaining path must not pass through a list. */
 static bool match_below(const struct filter_match *match, const json_t *object, size_t piece)
 {
     for (; piece < match->selector.count; piece++) {
@@ -87,7 +88,8 @@ static bool match_below(const struct filter_match *match, const json_t *object, 
     return value_matches(match, object);
 }
 
-/* As far as a list, of which any element will do. */
+/* Evaluates one comparison against an object. If the selector passes through a list, the result is
+ * true if any element matches. */
 static bool match_run(const struct filter_match *match, const json_t *object)
 {
     size_t i;
@@ -95,7 +97,7 @@ static bool match_run(const struct filter_match *match, const json_t *object)
 
     for (size_t piece = 0; piece < match->selector.count; piece++) {
         object = json_piece(object, match->selector.pieces[piece]);
-        if (piece == match->list_piece) { /* Left out: empty. */
+        if (piece == match->list_piece) { /* A missing list counts as empty. */
             json_array_foreach(object, i, item)
             {
                 if (match_below(match, item, piece + 1)) {
@@ -135,7 +137,7 @@ bool filter_matches(struct filter *filter, const json_t *object)
             }
             break;
         case STEP_OPEN:
-            assert(false); /* Parentheses are gone by now. */
+            assert(false); /* The parser never emits parentheses. */
             break;
         }
     }

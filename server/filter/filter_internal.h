@@ -1,9 +1,9 @@
 #ifndef SERVER_FILTER_FILTER_INTERNAL_H
 #define SERVER_FILTER_FILTER_INTERNAL_H
 
-/* What the filter's files share: filter_selectors.c knows what can be named, filter_words.c takes
- * an expression's text apart, filter_parser.c makes a program of it, filter_evaluate.c runs that.
- */
+/* Declarations shared by the filter's files. filter_selectors.c lists the selectable fields,
+ * filter_lexer.c reads tokens, filter_parser.c builds a program from them, and filter_evaluate.c
+ * runs that program. */
 
 #include <stddef.h>
 #include <stdint.h>
@@ -16,18 +16,18 @@ enum filter_type {
     TYPE_INT,
     TYPE_BOOL,
     TYPE_STRINGS,
-    TYPE_MAP,    /* of strings, or of structs that have `fields` */
-    TYPE_STRUCT, /* `fields` */
-    TYPE_LIST,   /* of structs that have `fields` */
+    TYPE_MAP,    /* map of strings, or of structs if `fields` is set */
+    TYPE_STRUCT, /* struct described by `fields` */
+    TYPE_LIST,   /* list of structs described by `fields` */
 };
 
 struct filter_field {
-    const char *name; /* NULL ends a table */
+    const char *name; /* NULL in the last entry of a table */
     enum filter_type type;
     const struct filter_field *fields;
 };
 
-/* The members that a kind of object has. */
+/* Returns the static table of selectable fields for a kind of object. */
 const struct filter_field *filter_fields(enum filter_kind kind);
 
 /* --- programs --- */
@@ -43,20 +43,21 @@ enum filter_comparison {
     OPERATOR_NOT_MATCHES,
 };
 
-/* What names a member. The slices point into the filter's text. */
+/* The path to a field. The slices point into the filter's `text`. */
 struct filter_selector {
-    size_t count; /* of pieces; those beyond FILTER_PIECES_MAX are in `text` only */
+    size_t count; /* Number of components. Those beyond FILTER_PIECES_MAX appear only in `text`. */
     struct slice pieces[FILTER_PIECES_MAX];
-    struct slice text; /* the pieces with dots between them */
+    struct slice text; /* the components joined with dots */
 };
 
-/* A comparison. */
+/* One comparison in a filter expression. */
 struct filter_match {
     enum filter_comparison comparison;
     enum filter_type type;
-    bool of_map;       /* the last piece is a key, which the map may lack */
-    size_t list_piece; /* names a list that there are more pieces behind; the count of pieces: none
-                          does */
+    bool of_map; /* The selector includes a map key, which may be missing. */
+    /* Index of the component that names a list through which the selector passes, or selector.count
+     * if there is none. */
+    size_t list_piece;
     struct filter_selector selector;
     struct slice value;
     int64_t number;
@@ -70,18 +71,21 @@ struct filter {
     const struct filter_field *fields;
     struct filter_match *matches;
     size_t match_count;
-    uint8_t *program; /* STEP_MATCH stands for the next comparison */
+    /* steps in reverse Polish notation; each STEP_MATCH uses the next entry of `matches` */
+    uint8_t *program;
     size_t program_count;
-    char *text; /* the selectors and values, unquoted */
+    char *text; /* storage for the unquoted selectors and values */
     size_t text_bytes;
-    size_t regex_steps; /* of all matches */
+    size_t regex_steps; /* total size of all compiled regular expressions */
 };
 
+/* Upper bound on the length of a filter's program, derived from the other filter limits. */
 enum { PROGRAM_STEPS_MAX = FILTER_MATCHES_MAX * 2 + FILTER_BYTES_MAX / 4 };
 
-/* --- filter_words.c: from the text to its words --- */
+/* --- filter_lexer.c --- */
 
-/* `in` is borrowed; what is read goes into the filter's text. */
+/* The parser's state. `in` is borrowed, and selectors and values are copied into the filter's
+ * `text`. */
 struct parser {
     struct filter *filter;
     struct slice in;
@@ -94,24 +98,26 @@ struct parser {
 
 #define FILTER_NO_MATCH "no match found"
 
-/* Notes the first fault, with its place. */
+/* Records an error at byte offset `at`, unless an error has already been recorded. */
 void filter_parse_fail(struct parser *parser, size_t at, const char *text);
-/* A fault that has no place. */
+/* Records an error that quotes a selector instead of giving a position. */
 void filter_parse_fail_selector(struct parser *parser, const char *before, struct slice selector,
                                 const char *after);
-/* NUL at the end. */
+/* Returns the byte `ahead` positions after the current one, or NUL past the end. */
 char filter_parse_peek(const struct parser *parser, size_t ahead);
 bool filter_is_digit(char c);
-/* Returns how many blanks there were. */
+/* Skips whitespace and returns the number of bytes skipped. */
 size_t filter_parse_blanks(struct parser *parser);
-/* Reads the text if it comes here. */
+/* Consumes `text` if it comes next, and returns whether it did. */
 bool filter_parse_text(struct parser *parser, const char *text);
-/* Blanks, the words with blanks between them, and (`closed`) blanks behind. Else nothing is read.
- */
+/* Consumes a NULL-terminated sequence of words, each preceded by whitespace. If `closed` is set,
+ * whitespace must also follow the last word. Returns false and consumes nothing if the input does
+ * not match. */
 bool filter_parse_words(struct parser *parser, const char *const *words, bool closed);
-/* name, name.name, name["key"].name: false if there is none here. */
+/* Parses a selector such as name, name.name or name["key"].name. Returns false if there is none or
+ * it is malformed. */
 bool filter_parse_selector(struct parser *parser, struct filter_selector *selector);
-/* A quoted or bare value. False: failed. */
+/* Parses a quoted or bare value. Returns false and records an error if there is none. */
 bool filter_parse_value(struct parser *parser, struct slice *value);
 
 #endif

@@ -1,4 +1,5 @@
-/* The words of a filter expression: blanks, operators, selectors, quoted and bare values. */
+/* Reads the tokens of a filter expression: whitespace, keywords, selectors, and quoted or bare
+ * values. */
 
 #include <assert.h>
 #include <string.h>
@@ -14,7 +15,7 @@ void filter_parse_fail(struct parser *parser, size_t at, const char *text)
     size_t line = 1;
     size_t column = 1;
     for (size_t i = 0; i < at && i < parser->in.size; i++) {
-        column += (parser->in.data[i] & 0xc0) != 0x80; /* of characters */
+        column += (parser->in.data[i] & 0xc0) != 0x80; /* Count characters, not bytes. */
         if (parser->in.data[i] == '\n') {
             line++;
             column = 1;
@@ -97,7 +98,8 @@ bool filter_parse_words(struct parser *parser, const char *const *words, bool cl
 
 static void text_put(struct parser *parser, char c)
 {
-    /* Nothing grows by being unquoted, and an index is longer than the dot that it becomes. */
+    /* The buffer cannot overflow, because unquoting never lengthens a string and an index is longer
+     * than the dot that replaces it. */
     assert(parser->filter->text_bytes < parser->in.size + 1);
     parser->filter->text[parser->filter->text_bytes++] = c;
 }
@@ -117,7 +119,8 @@ static void text_put_rune(struct parser *parser, uint32_t rune)
     }
 }
 
-/* \xHH, \uHHHH, \UHHHHHHHH and \OOO: false when the digits are not there. */
+/* Decodes a numeric escape: \xHH, \uHHHH, \UHHHHHHHH or \OOO. Returns false if digits are missing
+ * or the value is out of range. */
 static bool unquote_number(struct parser *parser, struct slice quoted, size_t *at)
 {
     const char kind = quoted.data[*at];
@@ -125,7 +128,7 @@ static bool unquote_number(struct parser *parser, struct slice quoted, size_t *a
     const size_t digits = octal ? 3 : kind == 'x' ? 2 : kind == 'u' ? 4 : kind == 'U' ? 8 : 0;
     uint32_t value = 0;
 
-    *at += !octal; /* At the first digit, and in the end at the last one. */
+    *at += !octal; /* `*at` is now at the first digit. On return it is at the last one. */
     if (digits == 0 || quoted.size - *at < digits) {
         return false;
     }
@@ -141,12 +144,12 @@ static bool unquote_number(struct parser *parser, struct slice quoted, size_t *a
         text_put(parser, (char)value);
         return value <= UINT8_MAX;
     }
-    /* A surrogate is no character, but Go 1.14 lets it pass as the bad one. */
+    /* A surrogate is not a valid character, but Go 1.14 accepts it and substitutes U+FFFD. */
     text_put_rune(parser, value >= 0xd800 && value < 0xe000 ? RUNE_BAD : value);
     return value <= RUNE_MAX;
 }
 
-/* Go's strconv.Unquote of what stands between double quotes. */
+/* Decodes the content of a double-quoted string like Go's strconv.Unquote(). */
 static bool unquote(struct parser *parser, struct slice quoted)
 {
     static const char from[] = "abfnrtv\\";
@@ -194,7 +197,7 @@ static bool parse_string(struct parser *parser, struct slice *value)
     parser->at = start + quoted.size + 2;
     if (quote == '`') {
         for (size_t i = 0; i < quoted.size; i++) {
-            if (quoted.data[i] != '\r') { /* So does Go. */
+            if (quoted.data[i] != '\r') { /* Go also drops carriage returns from raw strings. */
                 text_put(parser, quoted.data[i]);
             }
         }

@@ -1,5 +1,5 @@
-/* An expression becomes a row of comparisons and, in reverse Polish notation, how they are joined:
- * parsing needs two stacks, evaluating one, and neither calls itself. */
+/* Parses a filter expression into an array of comparisons and a program in reverse Polish notation
+ * that combines them. Parsing and evaluation use explicit stacks, so neither is recursive. */
 
 #include <assert.h>
 #include <errno.h>
@@ -49,7 +49,8 @@ static bool match_is_allowed(const struct filter_match *match)
     return false;
 }
 
-/* The type of what the selector names; false when it names nothing. */
+/* Determines the type of the field that the selector names. Returns false if there is no such
+ * field. */
 static bool match_resolve(const struct filter_field *fields, struct filter_match *match)
 {
     enum filter_type type = TYPE_STRUCT;
@@ -57,7 +58,7 @@ static bool match_resolve(const struct filter_field *fields, struct filter_match
     match->of_map = false;
     match->list_piece = match->selector.count;
     if (match->selector.count > FILTER_PIECES_MAX) {
-        return false; /* Nothing lies that deep. */
+        return false; /* No field is nested that deeply. */
     }
     for (size_t i = 0; i < match->selector.count; i++) {
         if (type == TYPE_MAP) {
@@ -85,7 +86,7 @@ static bool match_resolve(const struct filter_field *fields, struct filter_match
     return true;
 }
 
-/* Takes a prefix off: 0x, 0o, 0b, or 0, which is octal too. */
+/* Removes a base prefix (0x, 0o, 0b, or a plain 0 for octal) and returns the base. */
 static unsigned number_base(struct slice *text)
 {
     static const struct {
@@ -106,7 +107,7 @@ static unsigned number_base(struct slice *text)
     return 8;
 }
 
-/* 255: none in any base. */
+/* Returns the value of a digit, or 255 if `c` is not a digit in any base. */
 static unsigned number_digit(char c)
 {
     const int digit = slice_hex(c);
@@ -114,7 +115,7 @@ static unsigned number_digit(char c)
     return digit < 0 ? 255 : (unsigned)digit;
 }
 
-/* As Go's ParseInt with base 0. */
+/* Parses an integer like Go's strconv.ParseInt() with base 0. */
 static bool coerce_int(struct slice text, int64_t *number, const char **fault)
 {
     const bool negative = text.size > 0 && text.data[0] == '-';
@@ -130,7 +131,8 @@ static bool coerce_int(struct slice text, int64_t *number, const char **fault)
         return false;
     }
     const unsigned base = number_base(&text);
-    bool after_digit = base != 10; /* A prefix counts as one: "0_7", "0x_f". */
+    /* An underscore may also follow a prefix, as in "0_7" or "0x_f". */
+    bool after_digit = base != 10;
 
     for (size_t i = 0; i < text.size; i++) {
         const unsigned digit = number_digit(text.data[i]);
@@ -151,7 +153,8 @@ static bool coerce_int(struct slice text, int64_t *number, const char **fault)
     return fits;
 }
 
-/* What all of them cost for each byte is bounded, not only what each does. */
+/* Compiles the comparison's regular expression. The combined cost of all regular expressions in the
+ * filter is limited, in addition to the cost of each. */
 static void match_compile(struct parser *parser, struct filter_match *match)
 {
     struct errmsg err = {""};
@@ -196,8 +199,8 @@ static void match_coerce(struct parser *parser, struct filter_match *match)
     }
 }
 
-/* Checks the comparison, now that its syntax is right. As Consul, which first reads the whole
- * expression, and then looks at what it means. */
+/* Checks the selector, operator and value of a comparison. As in Consul, this happens only after
+ * the whole expression has been parsed, so syntax errors are reported first. */
 static void match_check(struct parser *parser, struct filter_match *match)
 {
     const struct slice selector = match->selector.text;
@@ -223,7 +226,7 @@ static const char *const words_not_matches[] = {"not", "matches", NULL};
 static const char *const words_in[] = {"in", NULL};
 static const char *const words_not_in[] = {"not", "in", NULL};
 
-/* A comparison behind a selector; false if there is none. */
+/* Parses the operator after a selector. Returns false if there is none. */
 static bool parse_comparison(struct parser *parser, enum filter_comparison *comparison,
                              bool *has_value)
 {
@@ -256,7 +259,7 @@ static bool parse_comparison(struct parser *parser, enum filter_comparison *comp
     return false;
 }
 
-/* `value in selector`, the value being read. */
+/* Parses the rest of `value in selector` or `value not in selector`, after the value. */
 static void parse_in(struct parser *parser, struct filter_match *match)
 {
     if (filter_parse_words(parser, words_in, true)) {
@@ -313,7 +316,7 @@ static void parse_push(struct parser *parser, enum filter_step step)
     parser->stack[parser->depth++] = (uint8_t)step;
 }
 
-/* Writes out what binds tighter than `step`. */
+/* Moves the operators that bind at least as tightly as `step` from the stack to the program. */
 static void parse_pop(struct parser *parser, enum filter_step step)
 {
     struct filter *filter = parser->filter;
@@ -325,7 +328,8 @@ static void parse_pop(struct parser *parser, enum filter_step step)
     }
 }
 
-/* "not" and a blank, unless it is a name that is compared ("not in Tags"). */
+/* Consumes the operator "not" and the whitespace after it. Returns false if there is none, or if
+ * "not" is an operand, as in "not in Tags". */
 static bool parse_not(struct parser *parser)
 {
     static const char *const comparisons[] = {"in ", "== ", "!= ", "not in ", NULL};
@@ -346,7 +350,7 @@ static bool parse_not(struct parser *parser)
     return true;
 }
 
-/* Everything up to and including one comparison. */
+/* Parses any opening parentheses and "not" operators, and then one comparison. */
 static void parse_operand(struct parser *parser)
 {
     for (;;) {
@@ -366,7 +370,8 @@ static void parse_operand(struct parser *parser)
     }
 }
 
-/* Closing parentheses, then an operator or the end. True: another operand follows. */
+/* Parses any closing parentheses, and then "and", "or" or the end of the input. Returns true if
+ * another operand follows. */
 static bool parse_joint(struct parser *parser)
 {
     static const char *const words_and[] = {"and", NULL};
@@ -385,7 +390,7 @@ static bool parse_joint(struct parser *parser)
             filter_parse_fail(parser, parser->at, FILTER_NO_MATCH);
             return false;
         }
-        parser->depth--; /* The parenthesis. */
+        parser->depth--; /* Pop the opening parenthesis. */
         parse_pop(parser, STEP_NOT);
         parser->at++;
     }

@@ -1,5 +1,5 @@
-/* What a filter can ask for: the members of each kind of object, as Consul documents its selectors.
- */
+/* The selectors that a filter can use for each kind of object, as listed in Consul's
+ * documentation. */
 
 #include <assert.h>
 

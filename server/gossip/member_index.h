@@ -56,10 +56,8 @@ void member_index_deinit(struct member_index *member_index);
  * changes. */
 void member_index_free(struct entry *entry);
 
-struct entry *member_index_find(const struct member_index *member_index,
-                                /* Returns the entry with this name, even if it is hidden, or NULL.
-                                 * The index owns the result. */
-                                struct slice name);
+/* Returns the entry with this name, even if it is hidden, or NULL. The index owns the result. */
+struct entry *member_index_find(const struct member_index *member_index, struct slice name);
 /* Returns the visible member with this node id, or NULL. A zero id never matches. The index owns
  * the result. */
 const struct member *member_index_find_id(const struct member_index *member_index,

@@ -76,7 +76,7 @@ struct membership_options {
     uint32_t forget_failed_s;    /* reconnect_timeout, or 0 for Consul's default of 72 h */
     /* Gossip key in base64, or NULL. It is ignored if serf/local.keyring exists. */
     const char *encrypt;
-    bool forget_keys;  /* disable_keyring_file */
+    bool forget_keys;  /* set if disable_keyring_file is true */
     bool accept_plain; /* set if encrypt_verify_incoming is false */
     bool send_plain;   /* set if encrypt_verify_outgoing is false */
     /* Networks, such as "10.0.0.0/8", from which members are accepted. An empty list allows all. */

@@ -1,3 +1,5 @@
+/* Writes catalog records as JSON, and packs JSON lists and maps for catalog records. */
+
 #include "server/json/catalog_json.h"
 
 #include <assert.h>
@@ -75,8 +77,9 @@ void catalog_json_weights(struct buffer *out, const struct catalog_service *serv
     buffer_append_char(out, '}');
 }
 
-/* What is kept as text. A service without Proxy and Connect shows Consul's empty ones; what later
- * releases have is shown if it was given. */
+/* Appends the fields that are stored as JSON text (see service_json_extra()). Proxy and Connect
+ * default to Consul's empty values. Fields from later Consul versions appear only if they were
+ * set. */
 static void catalog_json_extra(struct buffer *out, struct slice extra, const char *prefix)
 {
     static const struct {
@@ -153,7 +156,7 @@ void catalog_json_instance(struct buffer *out, const struct catalog_node *node,
 {
     json_open(out, '{');
     json_member_string(out, "ID", node->id);
-    /* As it was spelled when the service was registered. */
+    /* Use the node name as it was spelled in the service's registration. */
     json_member_string(out, "Node", service->node);
     json_member_string(out, "Address", node->address);
     catalog_json_datacenter(out, node, datacenter);
@@ -218,7 +221,7 @@ static void catalog_json_no_tags(struct buffer *out, struct strings tags)
 
 void catalog_json_check_stored(struct buffer *out, const struct catalog_check *check)
 {
-    const bool own = check->service_id.size == 0; /* The node's: it has no service's tags. */
+    const bool own = check->service_id.size == 0; /* A node check has no service tags. */
 
     catalog_json_check_with(out, check, own ? catalog_json_no_tags : json_put_strings);
 }
@@ -256,7 +259,7 @@ const char **catalog_json_sorted_keys(const json_t *object, size_t *count)
     const char *key;
     size_t position = 0;
     json_t *value;
-    /* jansson's iteration takes a pointer to non-const, though it only reads. */
+    /* Jansson's iteration requires a non-const pointer, although it only reads. */
     union {
         const json_t *in;
         json_t *out;

@@ -1,3 +1,5 @@
+/* Converts records between MessagePack and JSON. */
+
 #include "server/json/record_pack.h"
 
 #include <endian.h>
@@ -9,18 +11,19 @@
 #include "server/base/pack.h"
 #include "server/base/wall.h"
 
-/* Go's time: version 1, seconds since the year 1, nanoseconds, the zone; big-endian. */
+/* Go's binary time format is big-endian and consists of a version byte (1), the seconds since the
+ * year 1, the nanoseconds and the zone offset. */
 enum { TIME_BYTES = 15, NS_PER_MS = 1000000 };
 #define TIME_1970_S UINT64_C(62135596800)
 
 enum form {
     FORM_RECORD,
-    FORM_DATA, /* a user's names, which mean nothing here */
+    FORM_DATA, /* a map with user-defined keys, which get no special treatment */
     FORM_BYTES,
     FORM_TIME,
     FORM_DURATION,
-    FORM_STATUS, /* Serf's number */
-    FORM_UNSAID, /* in JSON */
+    FORM_STATUS, /* a Serf status, which is a number in MessagePack */
+    FORM_UNSAID, /* a field that is omitted from JSON */
 };
 
 static enum form form_of(struct slice name, enum form parent)
@@ -48,7 +51,7 @@ static enum form form_of(struct slice name, enum form parent)
     return parent == FORM_DATA ? FORM_DATA : FORM_RECORD;
 }
 
-/* --- to JSON. Each returns whether the value is other than zero --- */
+/* --- to JSON; each helper returns whether its value is nonzero --- */
 
 static bool raw_to_json(struct buffer *out, struct slice bytes, enum form form)
 {
@@ -140,8 +143,7 @@ bool record_to_json(struct buffer *out, struct slice packed)
     return !it.failed && !out->failed;
 }
 
-/* --- from JSON: token by token, because jansson has no room for all 64 bits of a key's flags ---
- */
+/* --- from JSON, with our own tokenizer because Jansson cannot hold a key's 64-bit flags --- */
 
 static bool take(struct reader *it, char wanted)
 {
@@ -183,7 +185,8 @@ static bool text_from_json(struct buffer *out, struct slice text, enum form form
     return ok;
 }
 
-/* Behind the first quote. Returns the text as it is written. */
+/* Converts a string whose opening quote has been consumed. Returns its text with the escapes
+ * unresolved. */
 static struct slice string_from_json(struct buffer *out, struct reader *it, enum form form)
 {
     const char *begin = it->at;
@@ -243,7 +246,8 @@ static void value_from_json(struct buffer *out, struct reader *it, enum form for
         word_from_json(out, it);
         return;
     }
-    /* The head in its longest form, which gets its count when that is known. */
+    /* The element count is not known yet. Write the header in its longest form and fill in the
+     * count afterwards. */
     (map ? msgpack_pack_map : msgpack_pack_array)(&packer, UINT32_MAX);
     const size_t start = out->size;
 

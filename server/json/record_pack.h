@@ -1,20 +1,22 @@
 #ifndef SERVER_JSON_RECORD_PACK_H
 #define SERVER_JSON_RECORD_PACK_H
 
-/* Consul has each record in two forms: JSON in the HTTP API, MessagePack in RPC and snapshots. The
- * names are the same; bytes, times and durations are written otherwise. These translate one into
- * the other. Source: tests/wire. */
+/* Converts records between Consul's two encodings: JSON in the HTTP API, and MessagePack in RPC and
+ * snapshots. Both use the same field names, but they encode bytes, times and durations differently.
+ * The formats are taken from the recordings in tests/wire. */
 
 #include "kv/util/buffer.h"
 
-enum { RECORD_DEPTH_MAX = 32 }; /* of lists and maps within each other */
+enum { RECORD_DEPTH_MAX = 32 }; /* Maximum nesting of a record's lists and maps. */
 
-/* Appends an encoded value, which may be anybody's, as JSON. Members of records that are zero are
- * left out, for Go sends all that its version knows; empty lists and maps stay. False: it is
- * malformed, or too deep. */
+/* Converts an untrusted MessagePack value to JSON and appends it to `out`. Record fields with a
+ * zero value are omitted, because Go sends every field that its version knows. Empty lists and
+ * empty user-defined maps are retained. Returns false if the value is malformed or nested too
+ * deeply, or if memory runs out; `out` may then hold partial output. */
 bool record_to_json(struct buffer *out, struct slice packed);
-/* Appends JSON that this program has written, without blanks, as one encoded value. False: it is
- * too deep, or no such JSON. */
+/* Converts JSON to one MessagePack value and appends it to `out`. The JSON must have been written
+ * by Proconsul and must not contain whitespace between tokens. Returns false if it is malformed or
+ * nested too deeply, or if memory runs out; `out` may then hold partial output. */
 bool record_from_json(struct buffer *out, struct slice json);
 
 #endif

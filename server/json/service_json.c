@@ -1,3 +1,5 @@
+/* Validates and converts the nested fields of a service definition. */
+
 #include "server/json/service_json.h"
 
 #include <arpa/inet.h>
@@ -27,7 +29,7 @@ struct service_json_locality {
     struct slice zone;
 };
 
-/* --- what stands inside --- */
+/* --- nested values --- */
 
 static bool service_json_read_weights(const json_t *json, struct service_json_weights *out,
                                       struct errmsg *err)
@@ -106,7 +108,7 @@ bool service_json_check(const struct service_json *service, struct errmsg *err)
 struct service_json_weights service_json_weights(const struct service_json *service)
 {
     struct service_json_weights weights = {1, 1};
-    struct errmsg ignored; /* It was checked. */
+    struct errmsg ignored; /* service_json_check() has already validated the value. */
 
     if (service->weights != NULL) {
         (void)service_json_read_weights(service->weights, &weights, &ignored);
@@ -119,7 +121,7 @@ struct service_json_weights service_json_weights(const struct service_json *serv
 int64_t service_json_port(const struct service_json *service)
 {
     struct service_json_named_port port;
-    struct errmsg ignored; /* It was checked. */
+    struct errmsg ignored; /* service_json_check() has already validated the value. */
     const json_t *item;
     size_t i;
 
@@ -143,7 +145,7 @@ static bool service_json_port_in_range(int64_t port)
 bool service_json_ports_in_range(const struct service_json *service)
 {
     struct service_json_named_port port;
-    struct errmsg ignored; /* It was checked. */
+    struct errmsg ignored; /* service_json_check() has already validated the value. */
     const json_t *item;
     size_t i;
     bool ok = service_json_port_in_range(service->port);
@@ -158,7 +160,7 @@ bool service_json_ports_in_range(const struct service_json *service)
 
 /* --- addresses --- */
 
-/* "ipv4", "ipv6", or NULL for what is no IP address. */
+/* Returns "ipv4" or "ipv6", or NULL if `address` is not an IP address. */
 static const char *service_json_family(struct slice address)
 {
     unsigned char bytes[sizeof(struct in6_addr)];
@@ -173,7 +175,8 @@ static const char *service_json_family(struct slice address)
                                                    : NULL;
 }
 
-/* Appends the service's own address under the names that its family has; returns how many. */
+/* Stores the service's own address in `out` under the lan_ and wan_ names of its address family,
+ * unless the definition sets them. Returns the number of entries stored. */
 static size_t service_json_add_own(const struct service_json *service,
                                    struct service_json_address *out)
 {
@@ -202,6 +205,7 @@ static int service_json_compare_addresses(const void *a, const void *b)
 struct strings service_json_pack_addresses(struct buffer *buffer,
                                            const struct service_json *service, bool own)
 {
+    /* Maximum number of tagged addresses derived from a service's own address. */
     enum { OWN_COUNT_MAX = 2 };
     size_t count = 0;
     size_t used = 0;
@@ -211,7 +215,7 @@ struct strings service_json_pack_addresses(struct buffer *buffer,
     buffer_clear(buffer);
     buffer->failed = list == NULL;
     for (size_t i = 0; list != NULL && i < count; i++) {
-        struct errmsg ignored; /* It was checked. */
+        struct errmsg ignored; /* service_json_check() has already validated the value. */
 
         (void)service_json_read_address(json_object_get(service->tagged_addresses, keys[i]),
                                         &list[used], &ignored);
@@ -236,7 +240,7 @@ struct strings service_json_pack_addresses(struct buffer *buffer,
                : strings_from_packed(buffer_slice(buffer), (uint32_t)(3 * used));
 }
 
-/* --- what is only kept --- */
+/* --- fields that are only stored --- */
 
 static void service_json_set_text(json_t *object, const char *name, struct slice text)
 {
@@ -252,12 +256,12 @@ static void service_json_set_object(json_t *object, const char *name, const json
     }
 }
 
-/* In Consul's spelling, however the members were written. */
+/* Copies Ports with Consul's spelling of the field names, however the client spelled them. */
 static json_t *service_json_copy_ports(const json_t *ports)
 {
     json_t *copy = json_array();
     struct service_json_named_port port;
-    struct errmsg ignored; /* It was checked. */
+    struct errmsg ignored; /* service_json_check() has already validated the value. */
     const json_t *item;
     size_t i;
 
@@ -280,7 +284,7 @@ static json_t *service_json_copy_locality(const json_t *json)
 {
     json_t *copy = json_object();
     struct service_json_locality locality;
-    struct errmsg ignored; /* It was checked. */
+    struct errmsg ignored; /* service_json_check() has already validated the value. */
 
     (void)service_json_read_locality(json, &locality, &ignored);
     service_json_set_text(copy, "Region", locality.region);

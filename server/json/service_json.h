@@ -1,8 +1,8 @@
 #ifndef SERVER_JSON_SERVICE_JSON_H
 #define SERVER_JSON_SERVICE_JSON_H
 
-/* A service as clients write it in JSON: what registrations with the catalog, in transactions and
- * with the agent have in common. */
+/* Reads the JSON fields of a service that catalog registrations, transactions and agent
+ * registrations have in common. */
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -15,17 +15,20 @@
 #include "server/base/json_decode.h"
 
 enum {
-    SERVICE_WEIGHT_MAX = 65535, /* what DNS can say */
+    /* Maximum service weight, which is the most that an SRV record can hold. */
+    SERVICE_WEIGHT_MAX = 65535,
+    /* Highest valid port of a service. */
     SERVICE_PORT_MAX = 65535,
 };
 
-/* Borrowed from the document; what was not given is empty, NULL or 0. */
+/* A decoded service. All slices and pointers point into the JSON document. Missing fields are
+ * empty, NULL or 0. */
 struct service_json {
     struct slice kind;
     struct slice id;
     struct slice name;
     struct slice address;
-    struct slice socket_path; /* this, ports and locality: of later releases than 1.8 */
+    struct slice socket_path; /* This field, `ports` and `locality` were added after Consul 1.8. */
     const json_t *tags;
     const json_t *meta;
     const json_t *tagged_addresses;
@@ -44,8 +47,8 @@ struct service_json {
         .socket_path = SLICE_EMPTY                                                                 \
     }
 
-/* Entries of a table for json_decode into a `type` that has a struct service_json `member`; the
- * service's name stands under `name`. */
+/* Expands to the json_decode() table entries for a struct `type` whose field `member` is a struct
+ * service_json. `name_text` is the JSON key of the service's name. */
 #define SERVICE_JSON_FIELDS(type, member, name_text)                                               \
     {"Kind", JSON_FIELD_STRING, offsetof(type, member.kind)},                                      \
         {"ID", JSON_FIELD_STRING, offsetof(type, member.id)},                                      \
@@ -65,32 +68,35 @@ struct service_json {
         "EnableTagOverride", JSON_FIELD_BOOL, offsetof(type, member.enable_tag_override)           \
     }
 
-/* Whether what stands inside (weights, addresses, ports, locality) has the right types: to be asked
- * once, right after json_decode. The functions below rely on it. False with Go's text in `err`. */
+/* Checks the types of the nested values: weights, tagged addresses, ports and locality. Call it
+ * right after json_decode(), because the functions below rely on it. Returns false with Go's error
+ * message in `err` if a type is wrong. */
 bool service_json_check(const struct service_json *service, struct errmsg *err);
 
 struct service_json_weights {
     int64_t passing;
     int64_t warning;
 };
-/* As given: they may be out of range. 1 and 1 when none are given, 0 for a single one that is not.
- */
+/* Returns the weights without checking their range. If Weights is missing, both are 1. If only one
+ * of the two is missing, that one is 0. */
 struct service_json_weights service_json_weights(const struct service_json *service);
 
-/* The port; with several ports the default one counts wherever one is asked for. */
+/* Returns Port if it is nonzero, otherwise the default entry of Ports, or 0 if there is none. The
+ * range is not checked. */
 int64_t service_json_port(const struct service_json *service);
-/* Whether all of them are from 0 to SERVICE_PORT_MAX. */
+/* Returns whether Port and all entries of Ports are between 0 and SERVICE_PORT_MAX. */
 bool service_json_ports_in_range(const struct service_json *service);
 
-/* The tagged addresses as the catalog keeps them (name, address, port, ...), sorted by name. With
- * `own`, an IP address of the service is also listed as lan_ipv4 and wan_ipv4 (or _ipv6) unless
- * these are given, as Consul's agent does. Borrows `buffer`'s bytes, which it replaces; without
- * memory the buffer is marked failed. */
+/* Packs the tagged addresses in the catalog's form: triples of name, address and port, sorted by
+ * name. If `own` is set and the service's address is an IP address, it is also listed as lan_ipv4
+ * and wan_ipv4 (or _ipv6) unless those are given, as Consul's agent does. The result points into
+ * `buffer`, whose content is replaced. Sets `buffer->failed` if memory runs out. */
 struct strings service_json_pack_addresses(struct buffer *buffer,
                                            const struct service_json *service, bool own);
 
-/* What is kept as text, for nothing here understands it (Proxy, Connect, SocketPath, Ports,
- * Locality): an object's text. Returns owned, NULL if there is nothing. */
+/* Returns the text of a JSON object with the fields that Proconsul only stores: Proxy, Connect,
+ * SocketPath, Ports and Locality. The caller frees it with free(). Returns NULL if none of them is
+ * set or memory runs out. */
 char *service_json_extra(const struct service_json *service);
 
 #endif

@@ -1,3 +1,6 @@
+/* Runs reconciliation on the event loop. It gathers the state of the members, applies the rules in
+ * reconcile_rules.h, and proposes the resulting commands. */
+
 #include "server/reconcile/reconcile.h"
 
 #include <assert.h>
@@ -12,11 +15,12 @@
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
-/* A command on its way. Its answer may come after reconcile_stop: then `reconcile` is NULL. */
+/* A proposed command that is awaiting its result. The result may arrive after reconcile_stop(), in
+ * which case `reconcile` is NULL. */
 struct reconcile_proposal {
     struct reconcile *reconcile;
     struct reconcile_proposal *next;
-    struct reconcile_proposal **link; /* what points at this one */
+    struct reconcile_proposal **link; /* the list pointer that points to this proposal */
 };
 
 static void reconcile_on_done(void *context, enum replica_error error,
@@ -52,7 +56,7 @@ static void reconcile_propose(struct reconcile *reconcile, const struct buffer *
     struct reconcile_proposal *proposal = calloc(1, sizeof(*proposal));
 
     if (proposal == NULL || command->failed) {
-        free(proposal); /* No memory: the next turn of the timer tries again. */
+        free(proposal); /* Out of memory. The next comparison tries again. */
         return;
     }
     proposal->reconcile = reconcile;
@@ -67,7 +71,8 @@ static void reconcile_propose(struct reconcile *reconcile, const struct buffer *
                    proposal);
 }
 
-/* The verdict as an entry of the journal, which borrows from `name` and `witnesses`. */
+/* Builds the journal entry that records a decision about a member. The entry points into `name` and
+ * `reporters`. */
 static struct journal_entry reconcile_testify(const struct reconcile *reconcile,
                                               enum catalog_member_status status, struct slice name,
                                               struct buffer *reporters)
@@ -115,7 +120,7 @@ static void reconcile_on_difference(void *context, enum catalog_member_status st
     buffer_deinit(&reporters);
 }
 
-/* --- whom this server holds for failed --- */
+/* --- this server's failure reports --- */
 
 static int reconcile_compare_ids(const void *left, const void *right)
 {
@@ -159,7 +164,8 @@ static enum reconcile_gossip_status reconcile_gossip_status(const struct member 
     return RECONCILE_LEFT;
 }
 
-/* A new leader begins to count when it is elected: others' times are not known. */
+/* Returns when the member's current status began. The result is never earlier than this leader's
+ * election, because it does not know the previous leader's times. */
 static uint64_t reconcile_since_ms(const struct reconcile *reconcile, const struct member *member)
 {
     return member->changed_ms > reconcile->leader_since_ms ? member->changed_ms
@@ -192,11 +198,12 @@ static void reconcile_judge_member(struct reconcile *reconcile, const struct mem
 static void reconcile_on_sought(void *context, const char *failure)
 {
     (void)context;
-    (void)failure; /* Whoever was found is a member now. */
+    (void)failure; /* If the join succeeded, the node is now a member. Nothing else needs doing. */
 }
 
-/* Nobody has heard of the node's member: the servers may all be new. Asks at its address, a few at
- * a time: one that answers tells of all others. */
+/* Tries to join the address of a catalog node that gossip does not know, as happens when all
+ * servers have been replaced. Each comparison tries only a few addresses, because one successful
+ * join reveals all other members. */
 static void reconcile_seek(void *context, struct slice address)
 {
     struct reconcile *reconcile = context;
@@ -233,7 +240,7 @@ static bool reconcile_compare_view(struct reconcile *reconcile, struct store_txn
     return whole;
 }
 
-/* False: there is more to do. */
+/* Compares the members with the catalog. Returns false if more differences remain. */
 static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, uint64_t now_ms)
 {
     const struct membership *membership = reconcile->options.membership;
@@ -253,7 +260,7 @@ static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, u
         const struct member *member = membership_at(membership, i);
 
         if (uuid_is_zero(&member->id)) {
-            continue; /* Nobody's node: a tool that watches. */
+            continue; /* A member without an id is a monitoring tool and has no catalog node. */
         }
         uuid_format(&member->id, ids[i]);
         struct reconcile_member *out = &members[view.member_count++];
@@ -265,7 +272,8 @@ static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, u
         };
         reconcile_judge_member(reconcile, member, now_ms, out);
     }
-    if (view.member_count > 0) { /* Else there is no memory: it is compared again. */
+    /* The count is 0 only if memory ran out. The next comparison tries again. */
+    if (view.member_count > 0) {
         whole = reconcile_compare_view(reconcile, txn, &view);
     }
     free(ids);
@@ -273,7 +281,7 @@ static bool reconcile_with(struct reconcile *reconcile, struct store_txn *txn, u
     return whole;
 }
 
-/* Whether this server leads, and nothing that it has said is still on its way. */
+/* Returns whether this server is the leader and has no commands in flight. */
 static bool reconcile_may_compare(struct reconcile *reconcile, uint64_t now_ms)
 {
     if (!replica_is_leader(reconcile->options.replica)) {
@@ -287,7 +295,8 @@ static bool reconcile_may_compare(struct reconcile *reconcile, uint64_t now_ms)
     if (reconcile->leader_since_ms == 0) {
         reconcile->leader_since_ms = now_ms == 0 ? 1 : now_ms;
     }
-    reconcile->again = reconcile->in_flight > 0; /* It changes what there is to do. */
+    /* Commands in flight will change the catalog, so wait for them. */
+    reconcile->again = reconcile->in_flight > 0;
     return !reconcile->again;
 }
 
@@ -301,7 +310,7 @@ static void reconcile_all(struct reconcile *reconcile)
     reconcile_report_failures(reconcile);
     if (!reconcile_may_compare(reconcile, now_ms) ||
         store_read_begin(reconcile->options.store, &txn) != STORE_OK) {
-        return; /* The timer comes again. */
+        return; /* The timer tries again. */
     }
     reconcile->again = !reconcile_with(reconcile, &txn, now_ms);
     store_read_end(&txn);
@@ -311,7 +320,7 @@ static void reconcile_all(struct reconcile *reconcile)
     metrics_time_ns(reconcile->options.metrics, METRIC_LEADER_RECONCILE, spent_ns);
 }
 
-/* --- life --- */
+/* --- scheduling, starting and stopping --- */
 
 static void reconcile_on_timer(uv_timer_t *timer);
 
@@ -332,7 +341,8 @@ static void reconcile_on_timer(uv_timer_t *timer)
 
     assert(reconcile->running);
     reconcile_all(reconcile);
-    /* Always in the future: the loop must get to its sockets between two calls. */
+    /* Never schedule the timer for now, so that the event loop can poll its sockets between two
+     * runs. */
     reconcile_schedule(reconcile, reconcile->wake_ms + 1);
 }
 
@@ -353,7 +363,7 @@ void reconcile_start(struct reconcile *reconcile, const struct reconcile_options
 {
     assert(!reconcile->running);
     *reconcile = (struct reconcile){.options = *options, .running = true};
-    (void)uv_timer_init(options->loop, &reconcile->timer); /* Cannot fail. */
+    (void)uv_timer_init(options->loop, &reconcile->timer); /* uv_timer_init() cannot fail. */
     reconcile->timer.data = reconcile;
     reconcile_soon(reconcile);
 }
@@ -364,7 +374,8 @@ void reconcile_stop(struct reconcile *reconcile)
         return;
     }
     for (struct reconcile_proposal *it = reconcile->proposals; it != NULL; it = it->next) {
-        it->reconcile = NULL; /* Its answer may still come; it frees itself then. */
+        /* The result may still arrive, and its callback frees the proposal. */
+        it->reconcile = NULL;
     }
     reconcile->proposals = NULL;
     reconcile->running = false;

@@ -1,8 +1,9 @@
 #ifndef SERVER_RECONCILE_RECONCILE_H
 #define SERVER_RECONCILE_RECONCILE_H
 
-/* Every server tells the others which members it holds for failed; the leader brings all members
- * into the catalog: their nodes, their serfHealth check, and the servers' "consul" service. */
+/* Reconciles the catalog with the gossip membership. Every server reports the members that it
+ * considers failed to the other servers. The leader maintains each member's catalog node and
+ * serfHealth check, and the "consul" service of each server. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -17,18 +18,21 @@ struct metrics;
 struct replica;
 
 enum {
-    RECONCILE_MS = 10 * 1000, /* how often all members are looked at, if nothing happens */
-    RECONCILE_SHARE = 10,     /* of the loop's time: one part in so many */
-    RECONCILE_SEEK_MAX = 8,   /* addresses of unknown members that one look tries */
+    RECONCILE_MS = 10 * 1000, /* interval between comparisons when nothing changes */
+    RECONCILE_SHARE = 10, /* Comparisons use at most 1/RECONCILE_SHARE of the event loop's time. */
+    /* Maximum number of addresses of unknown members that the leader tries to join per
+     * comparison. */
+    RECONCILE_SEEK_MAX = 8,
 };
 
-/* What may change while it runs: the configuration's keys of these names. */
+/* The settings that can change at run time. They correspond to the configuration keys with these
+ * names. */
 struct reconcile_limits {
     uint32_t session_check_grace_ms;
     bool leave_ends_sessions;
 };
 
-/* All borrowed until reconcile_stop. */
+/* Options for reconcile_start(). Everything is borrowed until reconcile_stop(). */
 struct reconcile_options {
     uv_loop_t *loop;
     struct replica *replica;
@@ -39,29 +43,32 @@ struct reconcile_options {
     struct reconcile_limits limits;
 };
 
-/* Zeroed memory is one that is stopped. */
+/* The state of reconciliation. A zeroed struct counts as stopped. */
 struct reconcile {
     struct reconcile_options options;
     uv_timer_t timer;
     bool running;
     struct reconcile_proposal *proposals;
-    unsigned in_flight;       /* commands that were not answered yet */
-    bool again;               /* something changed meanwhile: compare once they are */
-    uint64_t leader_since_ms; /* 0: not the leader */
-    uint64_t rest_ms;         /* no look before this time */
-    uint64_t wake_ms;         /* a verdict changes by itself then */
+    unsigned in_flight;       /* number of commands awaiting their result */
+    bool again;               /* Compare again when in_flight reaches 0. */
+    uint64_t leader_since_ms; /* 0 if this server is not the leader */
+    uint64_t rest_ms;         /* earliest time of the next comparison */
+    uint64_t wake_ms; /* when the next comparison is due, for example because a grace period ends */
     struct reconcile_orphans orphans;
-    size_t sought; /* strangers whose addresses were tried, in the order of the catalog */
-    size_t seen;   /* by this look */
+    size_t sought; /* Number of orphan nodes, in catalog order, whose addresses have been tried. */
+    size_t seen;   /* number of orphan nodes offered for a join in the current comparison */
 };
 
-/* Compares from now on; the first time on the next turn of the loop. */
+/* Starts reconciliation with a copy of `options`. The first comparison runs in the next event loop
+ * iteration. `reconcile` must be stopped. Cannot fail. */
 void reconcile_start(struct reconcile *reconcile, const struct reconcile_options *options);
-/* A member appeared, failed, came back or left, or leadership changed: compares on the next turn of
- * the loop. No effect on one that is stopped. */
+/* Schedules a comparison as soon as RECONCILE_SHARE allows. Call it when a member joins, fails,
+ * returns or leaves, and when leadership changes. Has no effect if reconciliation is stopped. */
 void reconcile_soon(struct reconcile *reconcile);
+/* Applies a copy of `limits` and schedules a comparison. Cannot fail. */
 void reconcile_set_limits(struct reconcile *reconcile, const struct reconcile_limits *limits);
-/* The memory must stay until the loop has closed the timer. No effect on one that is stopped. */
+/* Stops reconciliation. Commands already proposed may still be applied. The struct must stay valid
+ * until the event loop has closed its timer. Has no effect if reconciliation is already stopped. */
 void reconcile_stop(struct reconcile *reconcile);
 
 #endif

@@ -1,3 +1,5 @@
+/* Decides the status of members and compares them with the catalog. */
+
 #include "server/reconcile/reconcile_rules.h"
 
 #include <stdlib.h>
@@ -32,7 +34,8 @@ struct reconcile_verdict reconcile_judge(const struct reconcile_evidence *eviden
         verdict.status =
             evidence->leave_ends_sessions ? CATALOG_MEMBER_REMOVED : CATALOG_MEMBER_GONE;
     } else if (evidence->reporters > evidence->voters / 2) {
-        /* Others may be faster: here it has not failed yet. */
+        /* A majority may report the failure before this server's gossip does. The grace period has
+         * not started in that case. */
         verdict = reconcile_judge_failed(
             evidence, evidence->gossip_status == RECONCILE_FAILED ? evidence->since_ms : 0);
     } else if (evidence->gossip_status == RECONCILE_ALIVE) {
@@ -45,9 +48,10 @@ struct reconcile_verdict reconcile_judge(const struct reconcile_evidence *eviden
     return verdict;
 }
 
-/* --- members by a text --- */
+/* --- lookup of members by id or name --- */
 
-/* Open addressing: places in view->members, plus 1; 0 is free. */
+/* A hash table with open addressing. Each slot holds an index into view->members plus 1, or 0 if it
+ * is free. */
 struct reconcile_index {
     uint32_t *slots;
     size_t mask;
@@ -77,7 +81,7 @@ struct reconcile_comparison {
     const struct reconcile_view *view;
     const struct reconcile_findings *findings;
     struct reconcile_index by_id;
-    struct reconcile_index living; /* by name */
+    struct reconcile_index living; /* live members by name */
     size_t said;
 };
 
@@ -89,7 +93,8 @@ static struct slice reconcile_key(const struct reconcile_comparison *comparison,
     return index == &comparison->living ? member->name : member->id;
 }
 
-/* The slot of the member that has the text, or the free one where it would be. */
+/* Returns the slot of the member whose key is `text`, or the free slot where that member
+ * belongs. */
 static uint32_t *reconcile_slot(const struct reconcile_comparison *comparison,
                                 const struct reconcile_index *index, struct slice text)
 {
@@ -102,7 +107,7 @@ static uint32_t *reconcile_slot(const struct reconcile_comparison *comparison,
     return &index->slots[at];
 }
 
-/* False: no memory. */
+/* Builds both hash tables. Returns false if memory runs out. */
 static bool reconcile_index_members(struct reconcile_comparison *comparison)
 {
     const struct reconcile_view *view = comparison->view;
@@ -122,9 +127,10 @@ static bool reconcile_index_members(struct reconcile_comparison *comparison)
     return true;
 }
 
-/* --- what the catalog should have --- */
+/* --- expected catalog records --- */
 
-/* The "consul" service as Consul 1.8 registers it (conformance: catalog-services-local). */
+/* Builds the "consul" service as Consul 1.8 registers it (conformance scenario
+ * catalog-services-local). */
 static struct catalog_service reconcile_service(const struct reconcile_member *member,
                                                 struct buffer *meta)
 {
@@ -164,7 +170,7 @@ static struct catalog_service reconcile_service(const struct reconcile_member *m
     };
 }
 
-/* Has the catalog say so of the member, unless it does. */
+/* Reports a command that gives the member this status, unless the catalog already agrees. */
 static void reconcile_member_is(struct reconcile_comparison *comparison,
                                 const struct reconcile_member *member,
                                 enum catalog_member_status status)
@@ -209,8 +215,9 @@ static void reconcile_member_is(struct reconcile_comparison *comparison,
     buffer_deinit(&meta);
 }
 
-/* Whether the member's own node is critical. What stood there before it failed must not be named
- * again before its agent has said what is true now: it may have been the primary. */
+/* Returns whether the serfHealth check of the member's own node is critical. Such a node must stay
+ * critical until its agent has synced, because its old services may still name it as the
+ * primary. */
 static bool reconcile_is_critical(const struct reconcile_comparison *comparison,
                                   const struct reconcile_member *member)
 {
@@ -224,10 +231,10 @@ static bool reconcile_is_critical(const struct reconcile_comparison *comparison,
            catalog_check_is_critical(&check);
 }
 
-/* --- nodes that no member stands behind --- */
+/* --- orphan nodes --- */
 
 struct reconcile_orphan {
-    uint64_t hash; /* of the node's id */
+    uint64_t hash; /* hash of the node id */
     uint64_t since_ms;
 };
 
@@ -239,7 +246,8 @@ static int reconcile_compare_orphans(const void *left, const void *right)
     return (a->hash > b->hash) - (a->hash < b->hash);
 }
 
-/* How long the leader has missed the node's member; from the first time on that it is asked. */
+/* Records the node as an orphan and returns for how long it has been one. The time starts at the
+ * first comparison that finds it. */
 static uint64_t reconcile_missed_ms(const struct reconcile_view *view, struct slice id)
 {
     struct reconcile_orphans *orphans = view->orphans;
@@ -257,13 +265,13 @@ static uint64_t reconcile_missed_ms(const struct reconcile_view *view, struct sl
     return view->now_ms - orphan.since_ms;
 }
 
-/* Those that were not met again are forgotten. */
+/* Ends a comparison. Orphans that it did not find again are forgotten. */
 static void reconcile_orphans_turn(struct reconcile_orphans *orphans)
 {
     const struct buffer known = orphans->known;
 
     if (orphans->next.failed) {
-        buffer_clear(&orphans->next); /* No memory: the old ones stay known. */
+        buffer_clear(&orphans->next); /* Out of memory, so keep the previous list. */
         return;
     }
     if (orphans->next.size > 0) {
@@ -291,8 +299,9 @@ static bool reconcile_is_server(const struct reconcile_view *view, struct slice 
     return false;
 }
 
-/* What is to be said of a node whose member nobody knows; 0: nothing yet. A leader may know less
- * than there is: the servers may all be new, and the client agents still looking for them. */
+/* Returns the status for a node that gossip does not know, or 0 if it is too early to decide. The
+ * leader waits because its view may be incomplete. For example, all servers may be new while the
+ * client agents are still looking for them. */
 static enum catalog_member_status reconcile_missed(const struct reconcile_comparison *comparison,
                                                    const struct catalog_node *node)
 {
@@ -312,7 +321,8 @@ static enum catalog_member_status reconcile_missed(const struct reconcile_compar
                                                                           : CATALOG_MEMBER_FAILED;
 }
 
-/* Those without a serfHealth never had a member: clients registered them. */
+/* Handles a catalog node that matches no member. Nodes without a serfHealth check are left alone,
+ * because clients registered them and they never had a member. */
 static void reconcile_orphan(struct reconcile_comparison *comparison,
                              const struct catalog_node *node)
 {
@@ -330,7 +340,7 @@ static void reconcile_orphan(struct reconcile_comparison *comparison,
         status = catalog_node_is_retired(comparison->txn, node) ? CATALOG_MEMBER_GONE : 0;
     } else {
         status = *reconcile_slot(comparison, &comparison->by_id, node->id) != 0
-                     ? CATALOG_MEMBER_GONE /* Its member has another name by now. */
+                     ? CATALOG_MEMBER_GONE /* The member has been renamed. */
                      : reconcile_missed(comparison, node);
     }
     if (status != 0) {
@@ -338,7 +348,7 @@ static void reconcile_orphan(struct reconcile_comparison *comparison,
     }
 }
 
-/* --- all --- */
+/* --- the full comparison --- */
 
 static void reconcile_compare_members(struct reconcile_comparison *comparison)
 {
@@ -348,8 +358,8 @@ static void reconcile_compare_members(struct reconcile_comparison *comparison)
         const struct reconcile_member *member = &view->members[i];
         const uint32_t heir = *reconcile_slot(comparison, &comparison->living, member->name);
 
-        /* Where a living member has the name, the node is that one's, and what becomes of those who
-         * had the name before concerns nobody. */
+        /* If a live member has this name, the node belongs to that member. The status of earlier
+         * members with the same name is irrelevant. */
         if (member->status != 0 && (member->status == CATALOG_MEMBER_ALIVE || heir == 0) &&
             !(member->unsynced && reconcile_is_critical(comparison, member))) {
             reconcile_member_is(comparison, member, member->status);
@@ -357,7 +367,8 @@ static void reconcile_compare_members(struct reconcile_comparison *comparison)
     }
 }
 
-/* All nodes are gone through even if nothing more may be said, so that no stranger is forgotten. */
+/* Looks for orphan nodes. It visits all nodes even after RECONCILE_SAID_MAX is reached, so that no
+ * orphan loses its start time. */
 static void reconcile_compare_nodes(struct reconcile_comparison *comparison)
 {
     struct catalog_scan scan;

@@ -1,8 +1,8 @@
 #ifndef SERVER_RECONCILE_RECONCILE_RULES_H
 #define SERVER_RECONCILE_RECONCILE_RULES_H
 
-/* What the leader says of the members, given who they are and what the catalog has. Pure: no loop,
- * no clock, so that the simulator runs it, too. */
+/* The rules by which the leader decides each member's status and finds the differences from the
+ * catalog. They use neither the event loop nor a clock, so the simulator can run them too. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -15,55 +15,63 @@
 #include "server/state/catalog_write.h"
 
 enum {
-    RECONCILE_UNSYNCED_MS = 60 * 1000, /* how long a returned member may not say what it runs */
-    RECONCILE_UNSEEN_MS = 30 * 1000,   /* a node whose member nobody knows has failed after this, */
-    RECONCILE_FORGET_MS = 3600 * 1000, /* and has gone after this */
-    RECONCILE_SAID_MAX = 512,          /* differences that one comparison tells */
+    /* How long a returning member stays critical while it waits for its agent to sync. */
+    RECONCILE_UNSYNCED_MS = 60 * 1000,
+    /* A node that gossip does not know counts as failed after this time. */
+    RECONCILE_UNSEEN_MS = 30 * 1000,
+    /* A node that gossip does not know counts as gone after this time. */
+    RECONCILE_FORGET_MS = 3600 * 1000,
+    /* Maximum number of catalog changes that the leader proposes per comparison. */
+    RECONCILE_SAID_MAX = 512,
 };
 
 /* --- one member --- */
 
-/* What this server's own gossip says of a member. */
+/* A member's status according to this server's own gossip. */
 enum reconcile_gossip_status { RECONCILE_ALIVE = 1, RECONCILE_FAILED, RECONCILE_LEFT };
 
 struct reconcile_evidence {
     enum reconcile_gossip_status gossip_status;
-    uint64_t since_ms; /* for how long; a new leader counts from its election on */
-    size_t reporters;  /* voters that hold it for failed, each by its own observation, */
-    size_t voters;     /* of so many */
-    bool unsynced;     /* its agent has yet to say what is true of its services */
+    uint64_t since_ms; /* Duration of that status. A new leader counts from its election. */
+    size_t reporters;  /* number of voters that have observed the member's failure themselves */
+    size_t voters;     /* total number of voters */
+    bool unsynced;     /* The member's agent has not yet synced its services and checks. */
     uint64_t session_check_grace_ms;
     bool leave_ends_sessions;
 };
 
 struct reconcile_verdict {
-    enum catalog_member_status status; /* 0: nobody knows; what the catalog says stays */
-    bool unsynced;     /* it is alive, but where it is critical it stays so for now */
-    uint64_t until_ms; /* the verdict is another one after this time; UINT64_MAX: only by news */
+    enum catalog_member_status status; /* 0 if undecided, which leaves the catalog unchanged */
+    bool unsynced; /* The member is alive, but a critical serfHealth must stay critical for now. */
+    /* Time from now until the decision changes by itself, or UINT64_MAX if it never does. */
+    uint64_t until_ms;
 };
 
-/* A member has failed when a majority of the voters say so, and is alive again when they do not and
- * it is heard. */
+/* Decides a member's status. A member has failed when a majority of the voters report it
+ * unreachable. It is alive when there is no such majority and this server's gossip sees it as
+ * alive. A member that left gracefully is gone, whatever the reports say. Cannot fail. */
 struct reconcile_verdict reconcile_judge(const struct reconcile_evidence *evidence);
 
-/* --- all of them --- */
+/* --- all members --- */
 
-/* Borrows. */
+/* A member and the decision about it. The slices are borrowed. */
 struct reconcile_member {
-    struct slice id; /* text */
+    struct slice id; /* node id as text */
     struct slice name;
     struct slice address;
-    uint16_t server_port;              /* 0: a client agent */
-    enum catalog_member_status status; /* as in struct reconcile_verdict */
+    uint16_t server_port;              /* 0 for a client agent */
+    enum catalog_member_status status; /* see struct reconcile_verdict */
     bool unsynced;
 };
 
-/* Nodes of the catalog that had a member which nobody knows now, and since when. Zero to begin
- * with, and again for a new leader. */
+/* Records since when each orphan node has been missing. An orphan is a catalog node that once had a
+ * member, but that gossip no longer knows. The struct must be zeroed at first and whenever
+ * leadership changes. */
 struct reconcile_orphans {
     struct buffer known;
     struct buffer next;
 };
+/* Frees the buffers and leaves `orphans` empty and ready for reuse. */
 void reconcile_orphans_deinit(struct reconcile_orphans *orphans);
 
 struct reconcile_view {
@@ -71,26 +79,28 @@ struct reconcile_view {
     uint64_t now_ms;
     const struct reconcile_member *members;
     size_t member_count;
-    const struct slice *server_ids; /* text; of the Raft configuration */
+    const struct slice *server_ids; /* ids of the servers in the Raft configuration, as text */
     size_t server_count;
     struct reconcile_orphans *orphans;
     uint64_t session_check_grace_ms;
 };
 
-/* What a comparison finds. Arguments are borrowed for the call. */
+/* The callbacks that receive the results of a comparison. Their arguments are borrowed for the
+ * call. */
 struct reconcile_findings {
     void *context;
-    /* A difference: `command` mends it. */
+    /* Reports a difference between a member and the catalog. Applying `command` corrects it. */
     void (*say)(void *context, enum catalog_member_status status, struct slice name,
                 const struct buffer *command);
-    /* Nobody knows the node's member, but it may live, and be found at this address. May be NULL.
-     */
+    /* Reports the address of an orphan node, whose agent may still be running there. May be
+     * NULL. */
     void (*seek)(void *context, struct slice address);
 };
 
-/* Compares the catalog with the view. Says nothing of what cannot be read: it is compared again.
- * Returns false if there is more to say than RECONCILE_SAID_MAX: compare again when that is done.
- */
+/* Compares the catalog in `txn` with `view`, reports the differences to `findings`, and updates
+ * view->orphans. Read errors and lack of memory are not reported; the next comparison tries again.
+ * Returns false if it stopped at RECONCILE_SAID_MAX differences, in which case the caller should
+ * compare again after applying them. */
 bool reconcile_compare(struct store_txn *txn, const struct reconcile_view *view,
                        const struct reconcile_findings *findings);
 

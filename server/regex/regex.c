@@ -1,4 +1,5 @@
-/* A compiled expression is a program for a machine that follows all paths at once (Thompson). */
+/* Matches text against a compiled expression by following all paths through its program at once
+ * (Thompson's algorithm). */
 
 #include "server/regex/regex.h"
 
@@ -9,10 +10,11 @@
 #include "server/regex/regex_internal.h"
 
 struct regex {
-    size_t count; /* the position behind the last step is the match */
+    size_t count; /* Number of steps. Reaching position `count` means a match. */
     struct regex_step *steps;
     struct regex_range *ranges;
-    /* Positions to visit; a mark tells in which list one stands already. */
+    /* The active positions for the current and the next character. A position is already in the
+     * list being built if its entry in `marks` equals `mark`. */
     uint16_t *lists[2];
     uint16_t *stack;
     uint64_t *marks;
@@ -32,7 +34,8 @@ struct regex *regex_new(struct slice pattern, struct errmsg *err)
     if (regex_compile(program, pattern, err) == 0) {
         const size_t positions = program->count + 1;
 
-        /* In one piece, the widest first. The stack holds each position once. */
+        /* Allocate everything in one block, with the most strictly aligned arrays first. The stack
+         * needs one entry per position. */
         regex = calloc(1, sizeof(*regex) + positions * sizeof(uint64_t) +
                               program->count * sizeof(struct regex_step) +
                               program->range_count * sizeof(struct regex_range) +
@@ -67,9 +70,9 @@ size_t regex_steps(const struct regex *regex)
 
 /* --- matching --- */
 
-#define RUNE_NONE UINT32_MAX /* before the first and behind the last character */
+#define RUNE_NONE UINT32_MAX /* before the first and after the last character */
 
-/* What holds between two characters. */
+/* Returns the mask of regex_condition values that hold between two characters. */
 static unsigned match_conditions(uint32_t before, uint32_t after)
 {
     const bool edge = regex_is_word(before) != regex_is_word(after);
@@ -80,7 +83,7 @@ static unsigned match_conditions(uint32_t before, uint32_t after)
            (after == '\n' ? AT_LINE_END : 0U) | (edge ? AT_WORD_EDGE : AT_NO_WORD_EDGE);
 }
 
-/* Adds the position and all that can be reached from it without reading. */
+/* Adds to `list` all positions that are reachable from `position` without consuming a character. */
 static void match_add(struct regex *regex, uint16_t *list, size_t *count, size_t position,
                       unsigned conditions)
 {
@@ -90,7 +93,8 @@ static void match_add(struct regex *regex, uint16_t *list, size_t *count, size_t
     while (depth > 0) {
         size_t at = regex->stack[--depth];
 
-        /* One way is followed at once, so that only the other one waits. */
+        /* Follow one branch of a split immediately, so that only the other branch needs the
+         * stack. */
         while (regex->marks[at] != regex->mark) {
             regex->marks[at] = regex->mark;
             if (at == regex->count) {
@@ -114,7 +118,7 @@ static void match_add(struct regex *regex, uint16_t *list, size_t *count, size_t
     }
 }
 
-/* Whether one of the ranges, which are in order, has it. */
+/* Returns whether one of the sorted ranges contains `rune`. */
 static bool ranges_have(const struct regex_range *ranges, size_t count, uint32_t rune)
 {
     size_t low = 0;
@@ -149,7 +153,7 @@ static bool step_takes(const struct regex *regex, const struct regex_step *step,
     case STEP_SPLIT:
     case STEP_JUMP:
     case STEP_IF:
-        break; /* in no list */
+        break; /* These steps are never put into a list. */
     }
     return false;
 }

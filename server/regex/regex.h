@@ -1,13 +1,14 @@
 #ifndef SERVER_REGEX_REGEX_H
 #define SERVER_REGEX_REGEX_H
 
-/* Regular expressions that a stranger may write: matched in time proportional to text times
- * expression, in bounded memory, as Go's are. Not regcomp(3): that one allows back-references and
- * exponential growth.
+/* Regular expressions that are safe to accept from untrusted clients. As in Go, matching takes time
+ * proportional to the length of the text times the size of the expression, and uses bounded memory.
+ * regcomp(3) is unsuitable, because it allows back-references and exponential cost.
  *
- * Go's syntax, over characters in UTF-8, without Unicode's classes (\p{Greek}), and with (?i) for
- * ASCII alone: the rest of it is refused, never read otherwise. Only whether there is a match
- * counts, so groups capture nothing, and greedy or not is the same. */
+ * The syntax is Go's, and the text is UTF-8. Unicode classes such as \p{Greek}, and (?i) with
+ * non-ASCII characters, are rejected rather than interpreted differently. The only result is
+ * whether the text matches, so groups capture nothing and greedy and lazy repetition are
+ * equivalent. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -16,20 +17,27 @@
 #include "kv/util/slice.h"
 
 enum {
-    REGEX_STEPS_MAX = 1024,  /* of a compiled expression, repetitions written out */
-    REGEX_RANGES_MAX = 1024, /* of characters, in all classes of an expression */
-    REGEX_DEPTH_MAX = 128,   /* of groups in groups */
-    REGEX_REPEAT_MAX = 1000, /* in {n,m}, as in Go */
+    /* Maximum number of steps in a compiled regular expression, with repetitions expanded. */
+    REGEX_STEPS_MAX = 1024,
+    /* Maximum number of character ranges in all classes of a regular expression. */
+    REGEX_RANGES_MAX = 1024,
+    REGEX_DEPTH_MAX = 128,   /* Maximum nesting of groups in a regular expression. */
+    REGEX_REPEAT_MAX = 1000, /* Maximum count in a {n,m} repetition, as in Go. */
 };
 
 struct regex;
 
-/* Returns owned, or NULL with Go's words for the fault, as far as it has such, in `err`. */
+/* Compiles `pattern`, which is borrowed for the call. The caller frees the result with
+ * regex_free(). Returns NULL and fills `err` if the pattern is invalid, unsupported or too large,
+ * or if memory runs out. The message is Go's where Go has one. */
 struct regex *regex_new(struct slice pattern, struct errmsg *err);
-void regex_free(struct regex *regex); /* NULL is accepted */
-/* What matching costs at most for each byte of text, in steps. */
+/* Frees a compiled expression that regex_new() returned. Accepts NULL. */
+void regex_free(struct regex *regex);
+/* Returns the number of steps in the compiled expression, which bounds the cost of matching per
+ * byte of text. */
 size_t regex_steps(const struct regex *regex);
-/* Whether a part of the text matches. */
+/* Returns whether any part of `text` matches. Cannot fail. Matching uses scratch space in `regex`,
+ * so two threads must not share one. */
 bool regex_matches(struct regex *regex, struct slice text);
 
 #endif

@@ -1,3 +1,5 @@
+/* Builds the character classes of regular expressions as lists of ranges. */
+
 #include <string.h>
 
 #include "server/regex/regex_internal.h"
@@ -11,7 +13,7 @@ static void class_put(struct regex_class *class, uint32_t low, uint32_t high)
     class->ranges[class->count++] = (struct regex_range){low, high};
 }
 
-/* The part of low..high that lies within from..to, moved so that `from` becomes `other`. */
+/* Adds the part of low..high that lies within from..to, shifted so that `from` maps to `other`. */
 static void class_put_moved(struct regex_class *class, uint32_t low, uint32_t high, uint32_t from,
                             uint32_t to, uint32_t other)
 {
@@ -40,7 +42,7 @@ bool regex_class_add_named(struct regex_class *class, struct slice name, bool ne
 {
     static const struct {
         const char *name;
-        const char *ranges; /* low and high, low and high, ... */
+        const char *ranges; /* pairs of the first and last character of each range */
         size_t count;
     } sets[] = {
         {"d", "09", 1},           {"w", "09AZaz__", 4},
@@ -71,7 +73,7 @@ bool regex_class_add_named(struct regex_class *class, struct slice name, bool ne
     return false;
 }
 
-/* There are few, as a rule in order already. */
+/* Insertion sort is sufficient, because the ranges are few and usually sorted already. */
 static void class_sort(struct regex_range *ranges, size_t count)
 {
     for (size_t i = 1; i < count; i++) {
@@ -90,7 +92,7 @@ void regex_class_settle(struct regex_class *class, size_t from, bool negated)
     struct regex_range *ranges = class->ranges + from;
     const size_t count = class->count - from;
     size_t kept = 0;
-    uint32_t next = 0; /* the first character that no range so far has */
+    uint32_t next = 0; /* first character after all ranges seen so far */
 
     class_sort(ranges, count);
     if (!negated) {
@@ -106,7 +108,8 @@ void regex_class_settle(struct regex_class *class, size_t from, bool negated)
         class->count = from + kept;
         return;
     }
-    for (size_t i = 0; i < count; i++) { /* Never more gaps than ranges so far. */
+    /* Writing in place is safe, because each range read yields at most one gap. */
+    for (size_t i = 0; i < count; i++) {
         const struct regex_range range = ranges[i];
 
         if (range.low > next) {

@@ -1,5 +1,6 @@
-/* From a pattern to a program, in one pass: what is read last can still be repeated, made optional,
- * or become one of several alternatives, by steps that are put before and behind it. */
+/* Compiles a pattern into a program in one pass. When an operator follows an item, the compiler
+ * inserts steps before and after that item's code to repeat it, make it optional, or turn it into
+ * an alternative. */
 
 #include <stdlib.h>
 #include <string.h>
@@ -11,28 +12,28 @@
 enum regex_flag { FLAG_FOLD = 1, FLAG_LINES = 2, FLAG_DOT_ALL = 4, FLAG_LAZY = 8 };
 
 struct regex_group {
-    size_t from;    /* its first step */
-    size_t jump;    /* the jump behind the alternative before the last one; or NOWHERE */
-    unsigned flags; /* before it */
+    size_t from;    /* index of the group's first step */
+    size_t jump;    /* the unresolved jump at the end of the previous alternative, or NOWHERE */
+    unsigned flags; /* flags to restore when the group closes */
 };
 
 struct compiler {
     struct regex_program *program;
     struct slice pattern;
     size_t at;
-    const char *fault; /* the first one, */
-    struct slice part; /* and of what */
+    const char *fault; /* the first error, or NULL */
+    struct slice part; /* the part of the pattern that caused the error */
     unsigned flags;
-    struct regex_group groups[REGEX_DEPTH_MAX + 1]; /* the first is the whole */
+    struct regex_group groups[REGEX_DEPTH_MAX + 1]; /* groups[0] is the whole pattern */
     size_t depth;
-    size_t piece;      /* the first step of what a repetition would repeat; or NOWHERE */
-    size_t repetition; /* where in the pattern the one stands that ends here; or NOWHERE */
+    size_t piece;      /* first step of the item to which a repetition would apply, or NOWHERE */
+    size_t repetition; /* pattern offset of the repetition operator just read, or NOWHERE */
     struct regex_class class;
 };
 
-/* --- reading --- */
+/* --- reading the pattern --- */
 
-/* The fault is what was read from `from` on. */
+/* Records the first error. It quotes the pattern from `from` to the current position. */
 static void compile_fail(struct compiler *compiler, const char *fault, size_t from)
 {
     if (compiler->fault == NULL) {
@@ -41,14 +42,14 @@ static void compile_fail(struct compiler *compiler, const char *fault, size_t fr
     }
 }
 
-/* The same of all that follows, too. */
+/* Like compile_fail(), but quotes the pattern from `from` to its end. */
 static void compile_fail_to_end(struct compiler *compiler, const char *fault, size_t from)
 {
     compiler->at = compiler->pattern.size;
     compile_fail(compiler, fault, from);
 }
 
-/* The byte that is `ahead`; -1 behind the end. */
+/* Returns the byte `ahead` positions after the current one, or -1 past the end. */
 static int compile_peek(const struct compiler *compiler, size_t ahead)
 {
     return ahead < compiler->pattern.size - compiler->at
@@ -73,14 +74,14 @@ static bool compile_text(struct compiler *compiler, const char *text)
     return true;
 }
 
-/* --- writing --- */
+/* --- emitting steps --- */
 
 static void compile_fail_size(struct compiler *compiler)
 {
     compile_fail_to_end(compiler, "expression too large", 0);
 }
 
-/* Makes room for `count` steps at `at`. */
+/* Inserts space for `count` steps at index `at`. Returns false if the program becomes too large. */
 static bool compile_insert(struct compiler *compiler, size_t at, size_t count)
 {
     struct regex_program *program = compiler->program;
@@ -95,7 +96,7 @@ static bool compile_insert(struct compiler *compiler, size_t at, size_t count)
     return true;
 }
 
-/* Puts a step there; both it and where it goes are positions after that. */
+/* Inserts a branch step at `at` with the target `to`. Both are positions after the insertion. */
 static bool compile_branch(struct compiler *compiler, size_t at, enum regex_kind kind, size_t to)
 {
     if (!compile_insert(compiler, at, 1)) {
@@ -106,7 +107,7 @@ static bool compile_branch(struct compiler *compiler, size_t at, enum regex_kind
     return true;
 }
 
-/* A piece of one step. */
+/* Appends an item that consists of one step. */
 static void compile_put(struct compiler *compiler, enum regex_kind kind, uint32_t rune,
                         size_t count)
 {
@@ -150,7 +151,8 @@ static int hex_value(int c)
     return c >= 'a' && c <= 'f' ? c - 'a' + 10 : -1;
 }
 
-/* Behind \x: two digits, or some in braces. False: none such. */
+/* Parses the digits after \x: either exactly two, or any number in braces. Returns false if they
+ * are invalid. */
 static bool compile_hex(struct compiler *compiler, uint32_t *rune)
 {
     const bool braces = compile_text(compiler, "{");
@@ -174,7 +176,8 @@ static bool compile_hex(struct compiler *compiler, uint32_t *rune)
     return !braces;
 }
 
-/* Behind \: what stands for one character. False: nothing does. */
+/* Parses the rest of an escape sequence that denotes one character. Returns false if it is
+ * invalid. */
 static bool compile_escaped(struct compiler *compiler, uint32_t *rune)
 {
     static const char from[] = "afnrtv";
@@ -206,7 +209,7 @@ static bool compile_escaped(struct compiler *compiler, uint32_t *rune)
     return c == '_' || !regex_is_word(c);
 }
 
-/* The character at the current position, which may be escaped. */
+/* Consumes and returns one character, which may be escaped. */
 static uint32_t compile_rune(struct compiler *compiler)
 {
     const size_t from = compiler->at;
@@ -248,7 +251,7 @@ static void compile_class_end(struct compiler *compiler, bool negated)
     program->range_count += class->count;
 }
 
-/* \d and its like; with a capital letter, what is not in it. False: there is none here. */
+/* Parses \d, \s or \w, or their uppercase complements. Returns false if none of them comes next. */
 static bool compile_class_escape(struct compiler *compiler)
 {
     const int letter = compile_peek(compiler, 1);
@@ -264,7 +267,7 @@ static bool compile_class_escape(struct compiler *compiler)
     return true;
 }
 
-/* [:alpha:], [:^alpha:]. False: there is none here. */
+/* Parses a named class such as [:alpha:] or [:^alpha:]. Returns false if none comes next. */
 static bool compile_class_named(struct compiler *compiler)
 {
     const size_t from = compiler->at;
@@ -291,7 +294,7 @@ static bool compile_class_named(struct compiler *compiler)
     return true;
 }
 
-/* \p{Greek}. False: there is none here. */
+/* Records an error if a Unicode class such as \p{Greek} comes next. Returns false if none does. */
 static bool compile_refuse_unicode(struct compiler *compiler)
 {
     const size_t from = compiler->at;
@@ -361,7 +364,8 @@ static int compile_number(struct compiler *compiler)
     return value;
 }
 
-/* "{n}", "{n,}" or "{n,m}" at the current position; anything else is literal, as in Go. */
+/* Parses "{n}", "{n,}" or "{n,m}". Returns false for anything else, which is then literal text, as
+ * in Go. */
 static bool compile_bounds(struct compiler *compiler, unsigned *low, unsigned *high)
 {
     const size_t from = compiler->at++;
@@ -384,7 +388,8 @@ static bool compile_bounds(struct compiler *compiler, unsigned *low, unsigned *h
     return true;
 }
 
-/* Makes the piece that begins at `from`, up to the end, optional (`more`: any number of times). */
+/* Makes the steps from `from` to the end of the program optional. If `more` is set, they may also
+ * repeat any number of times. */
 static void compile_optional(struct compiler *compiler, size_t from, bool more)
 {
     const size_t end = compiler->program->count + 1;
@@ -413,18 +418,19 @@ static void compile_repeat(struct compiler *compiler, size_t from, unsigned low,
         }
         memcpy(&program->steps[at], &program->steps[from], size * sizeof(program->steps[0]));
     }
-    if (endless && low > 0) { /* The last one as often as it may be. */
+    if (endless && low > 0) { /* The last copy may repeat any number of times. */
         const size_t end = program->count;
 
         (void)compile_branch(compiler, end, STEP_SPLIT, end - size);
     }
-    /* From the last one on, each wraps what comes after it: (x(x(x)?)?)? */
+    /* Make the remaining copies optional from the last to the first, so that they nest:
+     * (x(x(x)?)?)? */
     for (unsigned i = 0; i < optional && compiler->fault == NULL; i++) {
         compile_optional(compiler, from + size * (low + optional - 1 - i), endless);
     }
 }
 
-/* False: no repetition stands here. */
+/* Compiles a repetition operator. Returns false if none comes next. */
 static bool compile_repetition(struct compiler *compiler, size_t before)
 {
     const size_t from = compiler->at;
@@ -437,7 +443,7 @@ static bool compile_repetition(struct compiler *compiler, size_t before)
     } else if (c != '{' || !compile_bounds(compiler, &low, &high)) {
         return false;
     }
-    /* Whether it takes much or little does not matter here. */
+    /* Skip the "?" of a lazy repetition, because it does not affect whether the text matches. */
     (void)(compiler->fault == NULL && compile_text(compiler, "?"));
     if (before != NOWHERE) {
         compile_fail(compiler, "invalid nested repetition operator", before);
@@ -465,7 +471,7 @@ static void compile_open(struct compiler *compiler, unsigned flags)
     compiler->piece = NOWHERE;
 }
 
-/* Behind "(?P<": the rest of the name. */
+/* Parses the group name after "(?P<" and opens the group. */
 static void compile_open_named(struct compiler *compiler, size_t from)
 {
     bool named = false;
@@ -489,13 +495,14 @@ static void compile_open_named(struct compiler *compiler, size_t from)
     compile_fail(compiler, "invalid named capture", from);
 }
 
-/* Behind "(?": flags up to ")" are for the rest of the group around, up to ":" for a new one. */
+/* Parses the flags after "(?". If ")" ends them, they apply to the rest of the enclosing group. If
+ * ":" ends them, they apply to a new group. */
 static void compile_open_flags(struct compiler *compiler, size_t from)
 {
     static const char letters[] = "imsU";
     unsigned flags = compiler->flags;
     bool clear = false;
-    bool empty = false; /* a "-" has nothing behind it */
+    bool empty = false; /* No flag has followed the "-" yet. */
 
     while (compile_peek(compiler, 0) >= 0) {
         const uint32_t c = compile_next(compiler);
@@ -522,7 +529,7 @@ static void compile_open_flags(struct compiler *compiler, size_t from)
     compile_fail(compiler, "invalid or unsupported Perl syntax", from);
 }
 
-/* The alternative before the last one ends behind the last one. */
+/* Points the jump at the end of the previous alternative to the end of the current one. */
 static void compile_end_alternative(struct compiler *compiler, const struct regex_group *group)
 {
     if (group->jump != NOWHERE) {
@@ -535,7 +542,8 @@ static void compile_alternative(struct compiler *compiler)
 {
     struct regex_group *group = &compiler->groups[compiler->depth];
 
-    /* What came so far, or what comes: a split before, and a jump over the rest behind. */
+    /* Insert a split before the alternatives so far, and append a jump that skips the next
+     * alternative. */
     compile_end_alternative(compiler, group);
     const size_t jump = compiler->program->count + 1;
 
@@ -560,9 +568,9 @@ static void compile_close(struct compiler *compiler)
     compiler->flags = group->flags;
 }
 
-/* --- the whole --- */
+/* --- the whole pattern --- */
 
-/* Behind "\Q": all is literal up to "\E". */
+/* Compiles the text after "\Q" as literal characters, up to "\E". */
 static void compile_quoted(struct compiler *compiler)
 {
     while (compiler->at < compiler->pattern.size && !compile_text(compiler, "\\E")) {
@@ -570,7 +578,7 @@ static void compile_quoted(struct compiler *compiler)
     }
 }
 
-/* What a backslash begins outside of brackets. */
+/* Compiles an escape sequence outside of brackets. */
 static void compile_escape(struct compiler *compiler)
 {
     static const struct {
@@ -601,7 +609,7 @@ static void compile_escape(struct compiler *compiler)
     }
 }
 
-/* What begins with this byte, and is no repetition. */
+/* Compiles the next element, which starts with the byte `c` and is not a repetition operator. */
 static void compile_piece(struct compiler *compiler, int c)
 {
     const size_t from = compiler->at;

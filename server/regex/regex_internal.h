@@ -1,8 +1,8 @@
 #ifndef SERVER_REGEX_REGEX_INTERNAL_H
 #define SERVER_REGEX_REGEX_INTERNAL_H
 
-/* What the files of regular expressions share: regex_compile.c reads a pattern, regex_class.c its
- * sets of characters, regex.c runs the program that comes of it. */
+/* Declarations shared by the regular expression files. regex_compile.c compiles a pattern into a
+ * program, regex_class.c builds its character classes, and regex.c runs the program. */
 
 #include <stdint.h>
 
@@ -10,14 +10,14 @@
 #include "server/regex/regex.h"
 
 enum regex_kind {
-    STEP_RUNE,  /* takes `rune` */
-    STEP_FOLD,  /* takes `rune`, a letter in lower case, in either case */
-    STEP_ANY,   /* takes any character */
-    STEP_LINE,  /* takes any character but \n */
-    STEP_CLASS, /* takes what is in `count` ranges from `rune` on */
-    STEP_SPLIT, /* goes on behind itself, and at `to` */
-    STEP_JUMP,  /* goes on at `to` */
-    STEP_IF,    /* goes on where a condition of `rune` holds */
+    STEP_RUNE,  /* matches `rune` */
+    STEP_FOLD,  /* matches the lowercase letter `rune` in either case */
+    STEP_ANY,   /* matches any character */
+    STEP_LINE,  /* matches any character except a newline */
+    STEP_CLASS, /* matches a character in the `count` ranges that start at index `rune` */
+    STEP_SPLIT, /* continues both at the next step and at `to` */
+    STEP_JUMP,  /* continues at `to` */
+    STEP_IF,    /* continues only if a regex_condition in the mask `rune` holds */
 };
 
 enum regex_condition {
@@ -25,14 +25,14 @@ enum regex_condition {
     AT_TEXT_END = 2,
     AT_LINE_BEGIN = 4,
     AT_LINE_END = 8,
-    AT_WORD_EDGE = 16, /* a word begins or ends */
+    AT_WORD_EDGE = 16, /* A word begins or ends here. */
     AT_NO_WORD_EDGE = 32,
 };
 
 struct regex_step {
     uint8_t kind;
     uint16_t count;
-    int16_t to; /* from here, so that a piece of program can be moved and repeated */
+    int16_t to; /* target relative to this step, so that steps can be moved and copied */
     uint32_t rune;
 };
 
@@ -40,13 +40,14 @@ struct regex_range {
     uint32_t low, high;
 };
 
-/* What upper case and the two characters that fold into ASCII are alike to. */
+/* Folds case. Maps uppercase ASCII letters, and the two non-ASCII characters that fold to ASCII, to
+ * lowercase ASCII. */
 static inline uint32_t regex_fold(uint32_t rune)
 {
     if (rune >= 'A' && rune <= 'Z') {
         return rune + ('a' - 'A');
     }
-    return rune == 0x212a ? 'k' : rune == 0x17f ? 's' : rune; /* Kelvin, the long s */
+    return rune == 0x212a ? 'k' : rune == 0x17f ? 's' : rune; /* the Kelvin sign and the long s */
 }
 
 static inline bool regex_is_word(uint32_t rune)
@@ -55,34 +56,34 @@ static inline bool regex_is_word(uint32_t rune)
            (rune >= 'a' && rune <= 'z');
 }
 
-/* --- regex_class.c: sets of characters --- */
+/* --- regex_class.c: character classes --- */
 
-/* One that is being read. */
+/* A character class under construction. */
 struct regex_class {
     struct regex_range ranges[REGEX_RANGES_MAX];
     size_t count;
-    bool folded; /* (?i): every ASCII letter comes in both cases */
-    bool full;   /* there was no room for a range */
+    bool folded; /* (?i) is active, so ASCII letters are added in both cases. */
+    bool full;   /* A range was dropped because `ranges` was full. */
 };
 
 void regex_class_add(struct regex_class *class, uint32_t low, uint32_t high);
-/* Adds a set by its name, "d" as in \d or "alpha" as in [:alpha:], or what is not in it. False:
- * there is none of this name. */
+/* Adds a named class, such as "d" for \d or "alpha" for [:alpha:], or its complement if `negated`
+ * is set. Returns false if the name is unknown. */
 bool regex_class_add_named(struct regex_class *class, struct slice name, bool negated);
-/* Puts the ranges from the one at `from` on in order, each apart from the next; `negated`: they
- * become what they left out. */
+/* Sorts and merges the ranges from index `from` onwards. If `negated` is set, replaces them with
+ * their complement. */
 void regex_class_settle(struct regex_class *class, size_t from, bool negated);
 
-/* --- regex_compile.c: from the pattern to a program --- */
+/* --- regex_compile.c: compiling a pattern --- */
 
 struct regex_program {
     struct regex_step steps[REGEX_STEPS_MAX];
-    size_t count; /* the position behind the last step is the match */
+    size_t count; /* Number of steps. Reaching position `count` means a match. */
     struct regex_range ranges[REGEX_RANGES_MAX];
     size_t range_count;
 };
 
-/* Returns 0, or -1 with the fault in `err`. */
+/* Compiles `pattern` into `program`. Returns 0, or -1 with a message in `err`. */
 int regex_compile(struct regex_program *program, struct slice pattern, struct errmsg *err);
 
 #endif

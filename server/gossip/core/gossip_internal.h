@@ -240,7 +240,7 @@ struct gossip {
 };
 
 /* gossip.c */
-/* Returns a value from 0 to below - 1. */
+/* Returns a pseudo-random value from 0 to below - 1. */
 uint64_t gossip_random(struct gossip *gossip, uint64_t below);
 /* Schedules `timer` for `due_us`, unless it is already due earlier. */
 void gossip_wake(struct gossip *gossip, enum timer timer, uint64_t due_us);

@@ -1,3 +1,5 @@
+/* Chooses a server for a client agent, keeps a connection to it, and retries requests that fail. */
+
 #include "server/forward/upstream.h"
 
 #include <assert.h>
@@ -18,19 +20,27 @@
 #define NS_PER_MS 1000000
 
 enum {
-    UPSTREAM_RACE_MS = 300,     /* for a connection, before another server is tried as well */
-    UPSTREAM_RETRY_MS_MIN = 50, /* until a server that failed is tried again; doubles */
+    /* Time that a connection attempt gets before another server is dialed in parallel. */
+    UPSTREAM_RACE_MS = 300,
+    /* Initial delay before a failed server is tried again. It doubles with each failure. */
+    UPSTREAM_RETRY_MS_MIN = 50,
+    /* Maximum delay before a failed server is tried again. */
     UPSTREAM_RETRY_MS_MAX = 1000,
-    UPSTREAM_LEFT_MS = 3000,            /* the same for one that has said that it stops, */
-    UPSTREAM_REFUSED_MS = 30000,        /* and for one that takes us for a stranger */
-    UPSTREAM_REBALANCE_MS = 120 * 1000, /* after that, and up to half as much more, the agents
-                                           spread anew over the servers */
-    UPSTREAM_TRIES_MAX = 8,             /* of one request that servers give up at once */
-    UPSTREAM_STEP_MS = 50,              /* between two looks at what waits, */
-    UPSTREAM_IDLE_MS = 1000,            /* and without a server while nothing does */
-    UPSTREAM_LINGER_MS = 1000, /* the same at connections that are only there for old requests */
+    UPSTREAM_LEFT_MS = 3000,     /* Retry delay for a server that is stopping or has no leader. */
+    UPSTREAM_REFUSED_MS = 30000, /* Retry delay for a server that has rejected this agent. */
+    /* After this time plus up to 50% jitter, the agent picks a server at random again, to spread
+     * the load. */
+    UPSTREAM_REBALANCE_MS = 120 * 1000,
+    /* Maximum number of retries of a request whose attempts keep failing within a second. */
+    UPSTREAM_TRIES_MAX = 8,
+    UPSTREAM_STEP_MS = 50,   /* Timer interval while requests wait or a server is being dialed. */
+    UPSTREAM_IDLE_MS = 1000, /* Timer interval while there is no server but nothing is waiting. */
+    /* Intended interval for checking retired connections. Currently unused. */
+    UPSTREAM_LINGER_MS = 1000,
     UPSTREAM_READ_BYTES = 64 * 1024,
-    UPSTREAM_SEND_BYTES_MAX = 128 * 1024, /* unsent, of an open-ended request: then it waits */
+    /* Maximum amount of unsent body data of an open-ended request. Beyond it, the sender must
+     * wait. */
+    UPSTREAM_SEND_BYTES_MAX = 128 * 1024,
 };
 
 struct upstream_peer {
@@ -39,8 +49,8 @@ struct upstream_peer {
     char address[64];
     uint16_t port;
     struct sockaddr_storage endpoint;
-    uint64_t retry_ms; /* is not tried before, by uv_now */
-    uint64_t pause_ms; /* after the next failure */
+    uint64_t retry_ms; /* The server is not dialed before this time (uv_now). */
+    uint64_t pause_ms; /* Retry delay after the next failure. */
 };
 
 /* A connection to a server. */
@@ -50,35 +60,36 @@ struct line {
     struct mux_conn *mux_conn;
     struct uuid server;
     bool up;
-    bool preferred; /* is to take the place of the present one */
+    bool preferred; /* The connection replaces the current one once it is up. */
 };
 
 enum exchange_state {
-    EXCHANGE_WAITING, /* for a server */
+    EXCHANGE_WAITING, /* Waiting for a server. */
     EXCHANGE_SENT,
-    EXCHANGE_ANSWERED, /* the answer has begun */
+    EXCHANGE_ANSWERED, /* The response has started to arrive. */
 };
 
 struct upstream_exchange {
-    TAILQ_ENTRY(upstream_exchange) entry; /* in upstream->waiting */
+    TAILQ_ENTRY(upstream_exchange) entry; /* Entry in upstream->waiting. */
     struct upstream *upstream;
     const struct upstream_handlers *handlers;
     void *context;
     enum exchange_state state;
     bool repeatable, waits, open_ended;
-    bool paused, crowded; /* by our owner; and by the server, which on_room ends */
+    /* `paused` is set by upstream_pause. `crowded` means that the caller must wait for on_room. */
+    bool paused, crowded;
     bool writing;
-    bool closed; /* the owner is gone, or told */
+    bool closed; /* The caller has closed the exchange or has received on_end. */
     struct uuid server;
     unsigned tries;
-    uint64_t begin_ms;     /* of the request, and after a move of its new ?wait */
-    uint64_t try_ms;       /* of the last try */
-    uint64_t give_up_ms;   /* while it waits */
-    struct buffer request; /* to be sent again; empty once the answer has begun */
-    size_t request_at;     /* where its first line begins: behind the client's address */
-    struct buffer more;    /* of an open-ended one, to be sent next */
+    uint64_t begin_ms;     /* The time from which the request's current ?wait is measured. */
+    uint64_t try_ms;       /* Time of the last attempt. */
+    uint64_t give_up_ms;   /* Deadline for finding a server. */
+    struct buffer request; /* The request, kept for a retry until the response starts. */
+    size_t request_at;     /* Offset of the request line, after the client address. */
+    struct buffer more;    /* Body data of an open-ended request that is yet to be sent. */
     struct stream_write write;
-    struct stream stream; /* Last: it is always a channel. */
+    struct stream stream; /* Must be last, because only a channel's part of it is allocated. */
 };
 
 struct upstream {
@@ -88,18 +99,19 @@ struct upstream {
     struct upstream_peer servers[UPSTREAM_SERVERS_MAX];
     size_t server_count;
     LIST_HEAD(, line) lines;
-    struct line *line; /* the one for new requests; NULL: none is up */
+    struct line *line; /* The connection for new requests, or NULL if none is up. */
     TAILQ_HEAD(, upstream_exchange) waiting;
     LIST_HEAD(, upstream_call) calls;
     uv_timer_t timer;
     uint64_t dialled_ms;
     uint64_t rebalance_ms;
-    char problem[160]; /* of the last connection that could not be made */
+    char problem[160]; /* Description of the last connection failure. */
     bool freed;
     bool mux_conns_closed, timer_closed;
 };
 
-/* One for all: what was read is handed over before the next read, on the same thread. */
+/* All exchanges share this read buffer. That is safe because each read is processed before the next
+ * one, on the same thread. */
 static char upstream_input[UPSTREAM_READ_BYTES];
 
 static void upstream_look(struct upstream *upstream, uint64_t after_ms);
@@ -134,7 +146,8 @@ static uint32_t upstream_random(uint32_t below)
     return random % below;
 }
 
-/* Any of those that may be tried now, but for the one that is in use. NULL: there is none. */
+/* Picks a random server that is not in use, not being dialed and not in its retry delay. Returns
+ * NULL if there is none. */
 static struct upstream_peer *upstream_choose(struct upstream *upstream, uint64_t now_ms)
 {
     struct upstream_peer *chosen = NULL;
@@ -178,7 +191,7 @@ static void line_free(struct upstream *upstream, struct line *line)
     free(line);
 }
 
-/* Its requests fail, and go elsewhere. */
+/* Closes the connection. Its requests fail or are retried on another server. */
 static void line_end(struct upstream *upstream, struct line *line)
 {
     mux_conn_end(line->mux_conn);
@@ -194,11 +207,11 @@ static void line_on_up(struct mux_conn *mux_conn)
     struct upstream_peer *server = upstream_find(upstream, &line->server);
     struct upstream_exchange *exchange;
 
-    assert(server != NULL); /* upstream_set_servers ends the lines of others. */
+    assert(server != NULL); /* upstream_set_servers closes connections to unlisted servers. */
     line->up = true;
     server->pause_ms = UPSTREAM_RETRY_MS_MIN;
     if (upstream->line != NULL && !line->preferred) {
-        line_end(upstream, line); /* Another one was faster. */
+        line_end(upstream, line); /* Another connection came up first. */
         return;
     }
     log_write(LOG_INFO, LOG_MODULE, "using server: name=%s address=%s:%u", server->name,
@@ -221,7 +234,7 @@ static void line_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
     const uint64_t now_ms = uv_now(upstream->options.loop);
 
     if (upstream->line == line) {
-        upstream->line = NULL; /* What it has to answer it still will. */
+        upstream->line = NULL; /* The server still completes its pending requests. */
     }
     if (server != NULL && reason != MUX_STOPPING) {
         log_write(LOG_ERROR, LOG_MODULE,
@@ -237,7 +250,7 @@ static void line_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
     if (reason != MUX_STOPPING) {
         line_end(upstream, line);
     }
-    upstream->dialled_ms = 0; /* Another one is tried at once. */
+    upstream->dialled_ms = 0; /* Dial another server immediately. */
     upstream_look(upstream, 0);
 }
 
@@ -274,7 +287,7 @@ static void upstream_dial(struct upstream *upstream, const struct upstream_peer 
 
     upstream->dialled_ms = uv_now(upstream->options.loop);
     if (line == NULL) {
-        return; /* The next step tries again. */
+        return; /* The next timer run tries again. */
     }
     line->upstream = upstream;
     line->server = server->id;
@@ -291,7 +304,7 @@ static void upstream_dial(struct upstream *upstream, const struct upstream_peer 
 
 /* --- exchanges --- */
 
-/* What Consul says in such a case. */
+/* Returns Consul's error text for a request that found no server. It may use `out` as storage. */
 static const char *upstream_problem(const struct upstream *upstream, char *out, size_t out_bytes)
 {
     if (upstream->server_count == 0 || upstream->problem[0] == '\0') {
@@ -320,7 +333,7 @@ static void exchange_end(struct upstream_exchange *exchange, const char *problem
     exchange_free(exchange);
 }
 
-/* Waits for a server. */
+/* Queues the exchange until a server is available. */
 static void exchange_wait(struct upstream_exchange *exchange)
 {
     struct upstream *upstream = exchange->upstream;
@@ -334,8 +347,8 @@ static void exchange_wait(struct upstream_exchange *exchange)
     upstream_look(upstream, 0);
 }
 
-/* Takes what has passed off a blocking query's ?wait, so that it ends when its client expects it.
- */
+/* Subtracts the elapsed time from a blocking query's ?wait, so that the retried query ends when its
+ * client expects. */
 static void exchange_shorten_wait(struct upstream_exchange *exchange)
 {
     struct buffer *request = &exchange->request;
@@ -356,7 +369,7 @@ static void exchange_shorten_wait(struct upstream_exchange *exchange)
         return;
     }
     at += 6;
-    const size_t size = strcspn(at, "&; \r\n"); /* The line has an end. */
+    const size_t size = strcspn(at, "&; \r\n"); /* This stops at the line's LF at the latest. */
 
     if (!duration_parse(slice_from(at, size), &ns, &err) || ns <= 0) {
         return;
@@ -376,10 +389,10 @@ static void exchange_shorten_wait(struct upstream_exchange *exchange)
     exchange->begin_ms = now_ms;
 }
 
-/* The server has not answered, and will not. */
+/* Handles a channel that ended without a complete response, by retrying or failing the request. */
 static void exchange_failed(struct upstream_exchange *exchange, int error)
 {
-    /* Nobody there has seen a request that was refused. */
+    /* A refused channel means that the server never saw the request. */
     const bool repeats = exchange->repeatable || error == UV_ECONNREFUSED;
     const uint64_t now_ms = uv_now(exchange->upstream->options.loop);
 
@@ -390,7 +403,7 @@ static void exchange_failed(struct upstream_exchange *exchange, int error)
         exchange_end(exchange, "rpc error making call: EOF");
         return;
     }
-    stream_close(&exchange->stream); /* exchange_on_close goes on. */
+    stream_close(&exchange->stream); /* exchange_on_close retries the request. */
 }
 
 static uv_buf_t exchange_on_alloc(struct stream *stream)
@@ -399,8 +412,8 @@ static uv_buf_t exchange_on_alloc(struct stream *stream)
     return uv_buf_init(upstream_input, sizeof(upstream_input));
 }
 
-/* A server that has found no leader for as long as it holds requests may be cut off from the
- * others: the next request goes to another one. */
+/* Switches servers for later requests if the response is "No cluster leader". A server that has
+ * found no leader for its whole hold time may be cut off from the others. */
 static void exchange_judge(struct upstream_exchange *exchange, struct slice answer)
 {
     static const struct slice text = SLICE_LITERAL("\r\n\r\nNo cluster leader");
@@ -461,11 +474,12 @@ static void exchange_write(struct upstream_exchange *exchange)
 {
     const uv_buf_t all = stream_part(buffer_slice(&exchange->request));
 
-    /* A failure shows in what is read. */
+    /* A write failure is also reported to exchange_on_read. */
     exchange->writing = stream_write(&exchange->stream, &exchange->write, &all, 1) == 0;
 }
 
-/* What has gathered of an open-ended request takes the place of what was sent. */
+/* Writes the buffered body data of an open-ended request, swapping its buffer with the one that was
+ * sent. */
 static void exchange_write_more(struct upstream_exchange *exchange)
 {
     const struct buffer sent = exchange->request;
@@ -497,14 +511,14 @@ static void exchange_on_written(struct stream_write *write, int status)
     }
 }
 
-/* Sends the request to the server in use, or lets it wait for one. */
+/* Sends the request to the current server, or queues it until there is one. */
 static void exchange_start(struct upstream_exchange *exchange)
 {
     const struct line *line = exchange->upstream->line;
 
     if (line == NULL ||
         !mux_conn_open(line->mux_conn, &exchange->stream, &exchange_stream_handlers, exchange)) {
-        exchange->upstream->line = NULL; /* It is full: there will be another one. */
+        exchange->upstream->line = NULL; /* Any current connection is full, so dial a new one. */
         exchange_wait(exchange);
         return;
     }
@@ -544,7 +558,7 @@ struct upstream_exchange *upstream_open(struct upstream *upstream,
     exchange->repeatable = terms->repeatable;
     exchange->waits = terms->waits;
     exchange->open_ended = terms->open_ended;
-    exchange->crowded = terms->open_ended; /* Until the beginning is sent. */
+    exchange->crowded = terms->open_ended; /* Cleared once the first write has completed. */
     exchange->begin_ms = uv_now(upstream->options.loop);
     exchange->request = bytes;
     exchange->request_at = 1 + terms->client_bytes;
@@ -567,7 +581,7 @@ bool upstream_send(struct upstream_exchange *exchange, struct slice bytes)
 void upstream_hurry(struct upstream_exchange *exchange)
 {
     if (exchange->waits && exchange->state == EXCHANGE_SENT && !exchange->closed) {
-        exchange->begin_ms = 0; /* So that nothing of its time is left. */
+        exchange->begin_ms = 0; /* This leaves none of the ?wait for the retry. */
         stream_close(&exchange->stream);
     }
 }
@@ -602,11 +616,11 @@ void upstream_close(struct upstream_exchange *exchange)
     exchange_free(exchange);
 }
 
-/* --- what time brings --- */
+/* --- timer --- */
 
 static void upstream_on_timer(uv_timer_t *timer);
 
-/* Sees what there is to do after this time at the latest. */
+/* Makes the timer fire within `after_ms` milliseconds. */
 static void upstream_look(struct upstream *upstream, uint64_t after_ms)
 {
     if (!upstream->freed && (!uv_is_active((uv_handle_t *)&upstream->timer) ||
@@ -615,7 +629,7 @@ static void upstream_look(struct upstream *upstream, uint64_t after_ms)
     }
 }
 
-/* Fails what has waited for too long. */
+/* Fails the requests that have waited too long for a server. */
 static void upstream_give_up(struct upstream *upstream, uint64_t now_ms)
 {
     struct upstream_exchange *exchange = TAILQ_FIRST(&upstream->waiting);
@@ -629,12 +643,13 @@ static void upstream_give_up(struct upstream *upstream, uint64_t now_ms)
         }
         TAILQ_REMOVE(&upstream->waiting, exchange, entry);
         exchange_end(exchange, upstream_problem(upstream, text, sizeof(text)));
-        exchange = TAILQ_FIRST(&upstream->waiting); /* Others may have gone with it. */
+        exchange = TAILQ_FIRST(&upstream->waiting); /* The callback may have removed others. */
     }
     /* NOLINTEND(clang-analyzer-unix.Malloc) */
 }
 
-/* Ends connections that are only there for old requests, if there are none. True: others remain. */
+/* Closes the retired connections that have no requests left. Returns true if any connection other
+ * than the current one remains. */
 static bool upstream_end_old(struct upstream *upstream)
 {
     struct line *next;
@@ -663,7 +678,7 @@ static void upstream_on_timer(uv_timer_t *timer)
 
     if (rebalances) {
         upstream->rebalance_ms = now_ms + UPSTREAM_REBALANCE_MS;
-        /* The present one has the same chance as any other. */
+        /* Stay with the current server with probability 1/server_count. */
         server =
             upstream->server_count < 2 || upstream_random((uint32_t)upstream->server_count) == 0
                 ? NULL
@@ -689,10 +704,10 @@ static void upstream_on_timer(uv_timer_t *timer)
 struct upstream_call {
     LIST_ENTRY(upstream_call) entry;
     struct upstream *upstream;
-    struct upstream_exchange *exchange; /* NULL: it is over */
-    uv_timer_t timer;                   /* for the whole answer */
+    struct upstream_exchange *exchange; /* NULL once the exchange has ended. */
+    uv_timer_t timer;                   /* Timeout for the whole response. */
     size_t answer_bytes_max;
-    struct buffer answer; /* as it came */
+    struct buffer answer; /* The raw response. */
     upstream_done done;
     void *context;
 };
@@ -725,7 +740,7 @@ static void call_fail(struct upstream_call *call, const char *problem)
     call_end(call, &(struct upstream_answer){.body = slice_from_text(problem)});
 }
 
-/* X-Consul-Index of the answer's head. */
+/* Returns the value of X-Consul-Index in a response head, or 0. */
 static uint64_t call_index(struct slice head)
 {
     static const struct slice name = SLICE_LITERAL("\nX-Consul-Index: ");
@@ -812,7 +827,7 @@ struct upstream_call *upstream_call(struct upstream *upstream,
     }
     buffer_append_text(&bytes, "\r\n");
     buffer_append_slice(&bytes, request->body);
-    (void)uv_timer_init(upstream->options.loop, &call->timer); /* Never fails. */
+    (void)uv_timer_init(upstream->options.loop, &call->timer); /* Cannot fail. */
     call->timer.data = call;
     call->upstream = upstream;
     call->done = done;
@@ -830,7 +845,7 @@ struct upstream_call *upstream_call(struct upstream *upstream,
     return call;
 }
 
-/* --- life --- */
+/* --- lifecycle --- */
 
 int upstream_new(const struct upstream_options *options, struct upstream **out, struct errmsg *err)
 {
@@ -846,7 +861,7 @@ int upstream_new(const struct upstream_options *options, struct upstream **out, 
     hello_agent_put(&upstream->hello, options->datacenter, options->node_name);
     mux_conns_init(&upstream->mux_conns, options->loop);
     upstream->mux_conns.trust = options->trust;
-    (void)uv_timer_init(options->loop, &upstream->timer); /* Never fails. */
+    (void)uv_timer_init(options->loop, &upstream->timer); /* Cannot fail. */
     upstream->timer.data = upstream;
     uv_unref((uv_handle_t *)&upstream->timer);
     *out = upstream;
@@ -887,7 +902,7 @@ void upstream_free(struct upstream *upstream)
     while (!LIST_EMPTY(&upstream->calls)) {
         upstream_cancel(LIST_FIRST(&upstream->calls));
     }
-    assert(TAILQ_EMPTY(&upstream->waiting)); /* Their owners have closed all others. */
+    assert(TAILQ_EMPTY(&upstream->waiting)); /* Callers must have closed their exchanges. */
     while (!LIST_EMPTY(&upstream->lines)) {
         line_end(upstream, LIST_FIRST(&upstream->lines));
     }

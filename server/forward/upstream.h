@@ -1,15 +1,18 @@
 #ifndef SERVER_FORWARD_UPSTREAM_H
 #define SERVER_FORWARD_UPSTREAM_H
 
-/* The way from a client agent to its servers. It keeps one connection to the server that it uses,
- * with a channel on it for each request under way, and moves on to another server when that one
- * dies, leaves or does not answer. Which servers there are its owner says, as gossip tells it.
+/* Sends the requests of a client agent to the servers.
  *
- * Requests that find no server wait for one, up to a hold time. Those that a server may not have
- * seen, or that may be executed twice, are sent again to the next server as long as nothing of the
- * answer has come. All others fail with Consul's texts.
+ * The agent keeps one multiplexed connection to its current server, with one channel per request.
+ * It switches to another server when that server fails, leaves or stops responding. The caller
+ * supplies the list of servers, which comes from gossip.
  *
- * Everything runs on the loop. No callback comes from inside a function of this header. */
+ * Without a server, a request waits for up to the hold time. A failed request is retried on the
+ * next server if no part of the response has arrived, and if it is either safe to repeat or known
+ * not to have been processed. Otherwise it fails with Consul's error text.
+ *
+ * All code runs on the event loop thread. No function in this header invokes a callback
+ * directly. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -21,120 +24,141 @@
 #include "kv/util/uuid.h"
 
 enum {
+    /* Maximum number of servers that a client agent tracks. Further servers are ignored. */
     UPSTREAM_SERVERS_MAX = 64,
-    UPSTREAM_ANSWER_MS = 15 * 1000,               /* for an answer, if the caller does not say it */
-    UPSTREAM_ANSWER_BYTES_MAX = 16 * 1024 * 1024, /* the same of its size */
-    UPSTREAM_HOLD_MS_MIN = 1000, /* that a blocking query waits for a server at least, so that its
-                                    client does not ask again and again */
+    UPSTREAM_ANSWER_MS = 15 * 1000, /* Default timeout for the response to a call. */
+    /* Default maximum size of the response to a client agent's own request. */
+    UPSTREAM_ANSWER_BYTES_MAX = 16 * 1024 * 1024,
+    /* Minimum time that a blocking query waits for a server, which keeps its client from retrying
+     * in a busy loop. */
+    UPSTREAM_HOLD_MS_MIN = 1000,
 };
 
 struct trust;
 struct upstream;
 
-/* Borrowed for the life of the upstream. */
+/* Options for upstream_new. The pointers are borrowed for the lifetime of the upstream. */
 struct upstream_options {
     uv_loop_t *loop;
     const char *datacenter;
-    const char *node_name;     /* this agent's */
-    const struct trust *trust; /* NULL: connections are plain */
-    uint64_t hold_ms;          /* rpc_hold_timeout: how long a request waits for a server */
+    const char *node_name;     /* This agent's node name. */
+    const struct trust *trust; /* Connection security. NULL means unencrypted. */
+    uint64_t hold_ms;          /* How long a request waits for a server (rpc_hold_timeout). */
 };
 
-/* Borrowed for the call. */
+/* Describes a server for upstream_set_servers, which copies the strings. */
 struct upstream_server {
     struct uuid id;
-    const char *name;    /* its node's, for the log */
-    const char *address; /* IP */
-    uint16_t port;       /* 8300 */
+    const char *name;    /* The server's node name, for logging. */
+    const char *address; /* The server's IP address. */
+    uint16_t port;       /* The server port, usually 8300. */
 };
 
+/* Creates an upstream with no servers. Returns 0 and stores it in `*out`, to be freed with
+ * upstream_free. Returns UV_ENOMEM and fills `err` if memory runs out. */
 int upstream_new(const struct upstream_options *options, struct upstream **out, struct errmsg *err);
-/* Ends all connections; calls that are under way are forgotten without a word. NULL is accepted. */
+/* Closes all connections and cancels pending calls without invoking their callbacks. All exchanges
+ * from upstream_open must already be closed. The memory is released in a later loop iteration.
+ * Accepts NULL. */
 void upstream_free(struct upstream *upstream);
 
-/* The servers that there are now: all that gossip does not call failed or left. A connection to one
- * that is not among them any more ends at once, and its requests move on. */
+/* Replaces the list of servers. Pass all servers that gossip has not marked as failed or left.
+ * Entries with an invalid address are skipped. A connection to a server that is no longer listed is
+ * closed immediately, and its requests are retried if that is safe. */
 void upstream_set_servers(struct upstream *upstream, const struct upstream_server *servers,
                           size_t count);
 /* Call this when the network is back after an outage. Unless the current connection is healthy,
  * it closes all connections and dials again without delay. Repeatable requests move to the new
  * connection; others that were already sent fail. */
 void upstream_reconnect(struct upstream *upstream);
-/* The name of the server that is connected and used; NULL: none. Valid until the next turn of the
- * loop. */
+/* Returns the name of the current server, or NULL if none is connected. The string is valid until
+ * the next event loop iteration. */
 const char *upstream_server_name(const struct upstream *upstream);
 
-/* --- requests as they are: for http_relay.c, and for the calls below --- */
+/* --- raw exchanges, used by http_relay.c and by the calls below --- */
 
 struct upstream_exchange;
 
 struct upstream_handlers {
-    /* The next bytes of the answer. */
+    /* Delivers the next bytes of the response, borrowed for the call. */
     void (*on_answer)(void *context, struct slice bytes);
-    /* It is over, and the exchange must not be used any more. `problem`: NULL if the answer is
-     * complete; else why it breaks off, or why there is none. */
+    /* The exchange has ended and must not be used again. `problem` is NULL if the response is
+     * complete. Otherwise it says why the response is truncated or missing. */
     void (*on_end)(void *context, const char *problem);
-    /* Of an open-ended request: its body may go on. NULL: there is none. */
+    /* More of the body of an open-ended request may be sent. Other requests can leave this NULL. */
     void (*on_room)(void *context);
 };
 
 struct upstream_terms {
-    const unsigned char *client; /* the address of who asks: */
-    size_t client_bytes;         /* 4 or 16 */
-    bool repeatable;             /* may be executed twice */
-    bool waits;                  /* a blocking query */
-    bool open_ended;             /* more of the body follows: upstream_send */
+    const unsigned char *client; /* IP address of the original client. */
+    size_t client_bytes;         /* Size of that address, 4 or 16. */
+    bool repeatable;             /* The request is safe to execute twice. */
+    bool waits;                  /* The request is a blocking query. */
+    bool open_ended;             /* More of the body will follow through upstream_send. */
 };
 
-/* Sends the bytes of one HTTP request (taken, in any case) to a server, and hands back those of the
- * answer. NULL: no memory. */
+/* Sends one raw HTTP request to a server and passes the raw response to `handlers`. Takes ownership
+ * of `request`, even on failure. `handlers` is borrowed until the exchange ends with on_end or
+ * upstream_close. Returns NULL if memory runs out. */
 struct upstream_exchange *upstream_open(struct upstream *upstream,
                                         const struct upstream_terms *terms, struct buffer *request,
                                         const struct upstream_handlers *handlers, void *context);
-/* Sends more of an open-ended request. False: wait for on_room before the next. */
+/* Queues a copy of `bytes` as the next part of an open-ended request. Returns false if the caller
+ * should wait for on_room before it sends more. */
 bool upstream_send(struct upstream_exchange *exchange, struct slice bytes);
-/* A blocking query is to end soon, with what there is. */
+/* Makes a blocking query return its current result soon, by resending it with a minimal ?wait. Has
+ * no effect on other requests. */
 void upstream_hurry(struct upstream_exchange *exchange);
-/* Nothing is lost meanwhile: the server waits. */
+/* Stops delivering the response. No data is lost, because flow control makes the server wait. */
 void upstream_pause(struct upstream_exchange *exchange);
+/* Resumes delivering the response after upstream_pause. */
 void upstream_resume(struct upstream_exchange *exchange);
-/* The server of the last try; NULL: there was none. Valid until the next turn of the loop. */
+/* Returns the name of the server that the request was last sent to, or NULL if there is none or it
+ * is no longer listed. The string is valid until the next event loop iteration. */
 const char *upstream_exchange_server(const struct upstream_exchange *exchange);
-/* Gives it up: on_end is not called. */
+/* Abandons and frees the exchange without calling on_end. */
 void upstream_close(struct upstream_exchange *exchange);
 
 /* --- the agent's own requests --- */
 
-/* What is asked. Borrowed for the call of upstream_call. */
+/* A request for upstream_call. Its data is borrowed only during that call. */
 struct upstream_request {
     const char *method;
-    struct slice target; /* path and query as they go over the wire, escapes and all */
-    struct slice token;  /* a secret that is fit for a header; empty: none */
+    struct slice target; /* Path and query, already URL-encoded. */
+    /* ACL token secret, which must be a valid header value. Empty for no token. */
+    struct slice token;
     struct slice body;
-    uint64_t answer_ms;      /* how long the server may take: for a blocking query its ?wait, and a
-                                sixteenth and some seconds more; 0: UPSTREAM_ANSWER_MS */
-    size_t answer_bytes_max; /* 0: UPSTREAM_ANSWER_BYTES_MAX; a longer answer is a failure */
-    bool repeatable; /* may be executed twice, as GET always may: it is sent again when a server
-                        dies with it */
+    /* Timeout for the response, or 0 for UPSTREAM_ANSWER_MS. For a blocking query, use its ?wait
+     * plus one sixteenth plus a few seconds. */
+    uint64_t answer_ms;
+    /* A larger response fails the call. 0 selects UPSTREAM_ANSWER_BYTES_MAX. */
+    size_t answer_bytes_max;
+    /* The request is safe to execute twice, so it is retried if the server fails. GET requests are
+     * always retried. */
+    bool repeatable;
 };
 
-/* Valid during upstream_done. */
+/* The result of a call. It is valid only during the upstream_done callback. */
 struct upstream_answer {
-    unsigned status;    /* HTTP's; 0: there is no answer, and `body` says why */
-    uint64_t index;     /* X-Consul-Index; 0: there is none */
-    struct slice body;  /* whole */
-    const char *server; /* the name of who answered; NULL: nobody */
+    unsigned status;    /* HTTP status, or 0 if the call failed. `body` then holds the reason. */
+    uint64_t index;     /* Value of X-Consul-Index, or 0 if it is absent. */
+    struct slice body;  /* The complete response body. */
+    const char *server; /* Name of the server that responded, or NULL. */
 };
 
 struct upstream_call;
-/* The call is over, and must not be cancelled any more. */
+/* Receives the result of a call. The call is freed afterwards and must not be cancelled any
+ * more. */
 typedef void (*upstream_done)(void *context, const struct upstream_answer *answer);
 
-/* Makes one request to whatever server is there. `done` is called once, in a later turn of the
- * loop, unless the call is cancelled. NULL: no memory, and `done` is not called. */
+/* Sends one request to the current server. `done` is called exactly once, in a later event loop
+ * iteration, unless the call is cancelled. Returns NULL without calling `done` if memory runs
+ * out. */
 struct upstream_call *upstream_call(struct upstream *upstream,
                                     const struct upstream_request *request, upstream_done done,
                                     void *context);
+/* Cancels and frees a pending call without invoking its callback. The server may still execute the
+ * request. */
 void upstream_cancel(struct upstream_call *call);
 
 #endif

@@ -1,3 +1,5 @@
+/* Takes over listening sockets from the service manager (socket activation). */
+
 #include "server/net/activation.h"
 
 #include <errno.h>
@@ -18,7 +20,7 @@ enum {
     ACTIVATION_NAME_BYTES = 128,
     ACTIVATION_ADDRESS_BYTES = 96,
     ACTIVATION_UNIT_BYTES = ACTIVATION_NAME_BYTES + 48,
-    ACTIVATION_REJECT_BATCH = 4096, /* the kernel's default limit of a backlog */
+    ACTIVATION_REJECT_BATCH = 4096, /* The kernel's default maximum listen backlog. */
 };
 
 struct activation_socket {
@@ -27,16 +29,16 @@ struct activation_socket {
     char name[ACTIVATION_NAME_BYTES];
     struct sockaddr_storage address;
     bool taken;
-    struct sockaddr_storage taken_for; /* the address that it was first asked for */
+    struct sockaddr_storage taken_for; /* The configured address that the socket serves. */
 };
 
 static struct {
     struct activation_socket sockets[ACTIVATION_SOCKETS_MAX];
     size_t count;
-    struct errmsg conflict; /* the first one that was found; empty if there is none */
+    struct errmsg conflict; /* The first conflict that was found, or an empty text. */
 } activation;
 
-/* The IP address and port, without what else may stand in the structure. */
+/* Compares the IP address and port, and ignores all other fields. */
 static bool address_equal(const struct sockaddr *a, const struct sockaddr *b)
 {
     if (a->sa_family != b->sa_family) {
@@ -78,8 +80,8 @@ static bool address_is_wildcard(const struct sockaddr *address)
         &((const struct sockaddr_in6 *)(const void *)address)->sin6_addr);
 }
 
-/* Whether a socket bound to `outer` also receives the traffic for `inner`. Both are IP addresses.
- */
+/* Returns true if a socket bound to `outer` also receives the traffic for `inner`. Both must be IP
+ * addresses. */
 static bool address_covers(const struct sockaddr *outer, bool v6_only, const struct sockaddr *inner)
 {
     return address_equal(outer, inner) ||
@@ -141,7 +143,8 @@ static void socket_reject_waiting(const struct activation_socket *it)
     }
 }
 
-/* Reads what the descriptor is. False when it is nothing that we could listen on. */
+/* Reads the type and address of a descriptor and makes it non-blocking. Returns false if it is not
+ * a listening or datagram socket. */
 static bool socket_inspect(struct activation_socket *out)
 {
     socklen_t size = sizeof(out->type);
@@ -167,7 +170,7 @@ static bool socket_inspect(struct activation_socket *out)
            fcntl(out->fd, F_SETFL, flags | O_NONBLOCK) == 0;
 }
 
-/* The next of the names in `*names`, which colons separate. */
+/* Copies the next name from the colon-separated list `*names`, and advances the list. */
 static void name_next(const char **names, char out[ACTIVATION_NAME_BYTES])
 {
     const size_t size = strcspn(*names, ":");
@@ -183,7 +186,8 @@ int activation_begin(struct errmsg *err)
     const char *names = getenv("LISTEN_FDNAMES");
     int rc = 0;
 
-    /* Those of another process: it started us without clearing its environment. */
+    /* If LISTEN_PID differs, the variables were meant for a parent process that did not clear
+     * them. */
     if (pid != NULL && count_text != NULL && strtol(pid, NULL, 10) == (long)getpid()) {
         const long count = strtol(count_text, NULL, 10);
 
@@ -210,7 +214,7 @@ int activation_begin(struct errmsg *err)
             activation.sockets[activation.count++] = came;
         }
     }
-    (void)unsetenv("LISTEN_PID"); /* Fails for invalid names only. */
+    (void)unsetenv("LISTEN_PID"); /* This fails only for an invalid name. */
     (void)unsetenv("LISTEN_FDS");
     (void)unsetenv("LISTEN_FDNAMES");
     if (rc != 0) {
@@ -232,7 +236,8 @@ static void activation_find_conflict(const char *name, int type, const struct so
         if (it->type != type || !address_is_ip(socket_address(it))) {
             continue;
         }
-        (void)getsockopt(it->fd, IPPROTO_IPV6, IPV6_V6ONLY, &v6_only, &size); /* Fails for IPv4. */
+        /* For IPv4, this fails and leaves v6_only at 0. */
+        (void)getsockopt(it->fd, IPPROTO_IPV6, IPV6_V6ONLY, &v6_only, &size);
         if (address_covers(socket_address(it), v6_only != 0, address) ||
             address_covers(address, false, socket_address(it))) {
             socket_describe_unit(it, unit);
@@ -331,7 +336,8 @@ void activation_end(void)
 
 void activation_tick(void)
 {
-    /* Not shutdown(): systemd shares the socket, and would fail the whole unit. */
+    /* shutdown() cannot be used here, because systemd shares the socket and would mark the unit as
+     * failed. */
     for (size_t i = 0; i < activation.count; i++) {
         if (!activation.sockets[i].taken) {
             socket_reject_waiting(&activation.sockets[i]);

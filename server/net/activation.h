@@ -15,19 +15,21 @@
 
 #include "kv/util/errmsg.h"
 
+/* Maximum number of sockets that the service manager may pass. */
 enum { ACTIVATION_SOCKETS_MAX = 32 };
 
-/* Takes the sockets that the environment names and removes the variables, so that child processes
- * inherit neither. Call it once, before there are other threads. Returns 0, or -1 with `err` if
- * there are too many descriptors or one of them is not a listening or datagram socket. */
+/* Takes over the sockets that LISTEN_FDS announces and unsets the LISTEN_ variables, so that child
+ * processes inherit neither. Call it once, before any other thread starts. Returns 0, or -1 with
+ * `err` if there are too many descriptors or one of them is not a listening or datagram socket. */
 int activation_begin(struct errmsg *err);
 
-/* Finds the socket that is bound to `address`, or else one that is named `name` and serves no other
- * address. `type` is SOCK_STREAM or SOCK_DGRAM. Returns an owned duplicate, or -1 if there is none
- * and the caller must open its own. */
+/* Looks for a passed socket that is bound to `address`, or else for an unused one that is named
+ * `name`. `type` is SOCK_STREAM or SOCK_DGRAM. Returns a duplicate descriptor that the caller owns,
+ * or -1 if there is none and the caller must open its own socket. */
 int activation_take(const char *name, int type, const struct sockaddr *address);
 
-/* Declares a port that the process always opens itself, for activation_explain_failure. */
+/* Declares a port that the process always opens itself, so that activation_explain_failure can
+ * report a passed socket that occupies it. */
 void activation_note_port(const char *name, int type, const char *ip, uint16_t port);
 
 /* Call it after a failed start. If the passed sockets conflict with the configuration, replaces

@@ -1,3 +1,5 @@
+/* Encodes, decodes and checks the hello messages of servers and client agents. */
+
 #include "server/net/hello.h"
 
 #include <stdio.h>
@@ -42,7 +44,7 @@ bool hello_get(struct slice payload, struct link_identity *out)
     memcpy(out->id.bytes, id.data, UUID_BYTES);
     const struct slice cluster_id = reader_bytes(&reader, UUID_BYTES);
 
-    out->has_cluster_id = cluster_id.size == UUID_BYTES; /* Older versions end before it. */
+    out->has_cluster_id = cluster_id.size == UUID_BYTES; /* Older versions send no cluster ID. */
     if (out->has_cluster_id) {
         memcpy(out->cluster_id.bytes, cluster_id.data, UUID_BYTES);
     }
@@ -94,7 +96,7 @@ void hello_agent_put(struct buffer *out, const char *datacenter, const char *nod
     hello_put_text(out, node);
 }
 
-/* False: not empty, and fit for a line of the log. */
+/* Returns true if `text` is empty or has control characters, which would be unsafe to log. */
 static bool hello_is_bad_text(struct slice text)
 {
     for (size_t i = 0; i < text.size; i++) {

@@ -1,7 +1,8 @@
 #ifndef SERVER_NET_HELLO_H
 #define SERVER_NET_HELLO_H
 
-/* The hello with which both sides of a link begin, as bytes, and who belongs to whom. */
+/* Encodes, decodes and checks the hello messages that open a connection from a server or a client
+ * agent. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -10,29 +11,32 @@
 #include "kv/util/slice.h"
 #include "server/net/link.h"
 
-/* u16 version, node id, name, datacenter, address (strings), u16 serf port, u16 server port,
- * cluster id. Newer versions may append fields, which older ones do not look at: so came the
- * cluster id. */
+/* Appends a server's hello to `out`. The fields are a u16 version, the node ID, the strings for
+ * name, datacenter and address, a u16 serf port, a u16 server port, and the cluster ID. A newer
+ * version may append fields, which older versions ignore. The cluster ID was added that way. */
 void hello_put(struct buffer *out, const struct link_identity *self);
-/* Untrusted. False when malformed. */
+/* Decodes a server's hello from untrusted input into `*out`. Returns false if it is malformed. */
 bool hello_get(struct slice payload, struct link_identity *out);
 
-/* Whether `text` is an IPv4 or IPv6 address, as those in identities are: a hello with another one
- * is malformed. */
+/* Returns true if `text` is an IPv4 or IPv6 address. A hello with any other address is
+ * malformed. */
 bool hello_is_ip(const char *text);
 
-/* Whether two servers are of one datacenter and may be of one cluster: who has no id may be of any.
- * If not, `reason` says so to both sides. */
+/* Returns true if two servers are in the same datacenter and cluster. A server without a cluster ID
+ * matches any cluster. Otherwise, returns false and writes a reason that can be logged on both
+ * sides. */
 bool hello_fits(const struct link_identity *self, const struct link_identity *peer, char *reason,
                 size_t reason_bytes);
 
-/* How a client agent begins (port.h): u8 version, then u8 size and text of its datacenter and of
- * its node. */
+/* The hello of a client agent (see port.h). It is encoded as a u8 version, the datacenter and the
+ * node name. Each name is a u8 length followed by the text. */
 struct hello_agent {
-    struct slice datacenter, node; /* borrowed from the bytes */
+    struct slice datacenter, node; /* Borrowed from the input of hello_agent_get. */
 };
+/* Appends a client agent's hello to `out`. Each name is truncated to 255 bytes. */
 void hello_agent_put(struct buffer *out, const char *datacenter, const char *node);
-/* Untrusted. Returns the hello's size; 0: more must come; -1: malformed. */
+/* Decodes a client agent's hello from untrusted input. Returns its size in bytes, 0 if more input
+ * is needed, or -1 if it is malformed. */
 int hello_agent_get(struct slice bytes, struct hello_agent *out);
 
 #endif

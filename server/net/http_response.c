@@ -1,11 +1,16 @@
+/* Parses HTTP responses with llhttp, within fixed size limits. */
+
 #include "server/net/http_response.h"
 
 #include <assert.h>
 #include <string.h>
 
 enum {
+    /* Maximum length of the reason phrase that is kept from an HTTP response. */
     ANSWER_REASON_BYTES_MAX = 256,
+    /* Maximum number of bytes that are kept of a response header's name. */
     ANSWER_FIELD_BYTES_MAX = 16,
+    /* Maximum length of a Location header. A longer one is ignored. */
     ANSWER_LOCATION_BYTES_MAX = 4096,
 };
 
@@ -19,7 +24,8 @@ static int answer_on_status(llhttp_t *parser, const char *at, size_t length)
     return 0;
 }
 
-/* A name that is longer than ours is cut, so that it is no longer ours. */
+/* Long header names are truncated. They still cannot match, because the names of interest are
+ * shorter than the limit. */
 static int answer_on_field(llhttp_t *parser, const char *at, size_t length)
 {
     struct answer *answer = parser->data;
@@ -51,7 +57,8 @@ static int answer_on_value(llhttp_t *parser, const char *at, size_t length)
 
     if (answer->header == ANSWER_INDEX) {
         for (size_t i = 0; i < length && at[i] >= '0' && at[i] <= '9'; i++) {
-            answer->index = answer->index * 10 + (uint64_t)(at[i] - '0'); /* may wrap: no harm */
+            /* Overflow is harmless. */
+            answer->index = answer->index * 10 + (uint64_t)(at[i] - '0');
         }
     }
     if (answer->header != ANSWER_LOCATION) {
@@ -60,7 +67,7 @@ static int answer_on_value(llhttp_t *parser, const char *at, size_t length)
     if (answer->location.size + length <= ANSWER_LOCATION_BYTES_MAX) {
         buffer_append(&answer->location, at, length);
     } else {
-        buffer_clear(&answer->location); /* Half of an address leads elsewhere. */
+        buffer_clear(&answer->location); /* A truncated URL would point somewhere else. */
         answer->header = ANSWER_OTHER;
     }
     return 0;
@@ -94,7 +101,7 @@ static int answer_on_complete(llhttp_t *parser)
     struct answer *answer = parser->data;
 
     if (parser->status_code < 200) {
-        buffer_clear(&answer->reason); /* An interim answer; the real one follows. */
+        buffer_clear(&answer->reason); /* This was a 1xx response, and the final one follows. */
         buffer_clear(&answer->location);
         return 0;
     }
@@ -160,7 +167,7 @@ bool answer_feed(struct answer *answer, struct slice bytes, const char **problem
 
 bool answer_end(struct answer *answer)
 {
-    (void)llhttp_finish(&answer->parser); /* Completes a body that ends with the connection. */
+    (void)llhttp_finish(&answer->parser); /* This completes a body that is delimited by EOF. */
     return answer->complete;
 }
 

@@ -1,9 +1,9 @@
 #ifndef SERVER_NET_HTTP_RESPONSE_H
 #define SERVER_NET_HTTP_RESPONSE_H
 
-/* The answer that an HTTP client gets, taken from its bytes by llhttp: status, reason, where a
- * redirect leads, and the body, or the end of it. The other side is untrusted: all that is kept has
- * a bound, and what exceeds it is left out. */
+/* Parses an HTTP response for a client, using llhttp. It extracts the status, the reason phrase,
+ * the Location and X-Consul-Index headers, and the body or its tail. The peer is untrusted, so
+ * everything that is stored has a size limit, and any excess is dropped. */
 
 #include <llhttp.h>
 #include <stdbool.h>
@@ -19,43 +19,53 @@ struct answer {
     uint64_t bytes_max;
     uint64_t body_bytes_max;
     struct buffer reason;
-    struct buffer body; /* at most twice body_bytes_max: cut when it grows beyond */
+    struct buffer body; /* Trimmed to body_bytes_max whenever it exceeds twice that size. */
     struct buffer field;
     struct buffer location;
     uint64_t index;
-    enum { ANSWER_OTHER, ANSWER_LOCATION, ANSWER_INDEX } header; /* whose value comes now */
-    bool head_only; /* HEAD was asked: no body follows, whatever the headers say */
+    /* The header whose value is being parsed. */
+    enum { ANSWER_OTHER, ANSWER_LOCATION, ANSWER_INDEX } header;
+    bool head_only; /* The request was HEAD, so no body follows regardless of the headers. */
     bool head_done;
     bool complete;
 };
 
-/* Ready for the answer to one request; a zeroed struct is ready for this call, and one that was in
- * use keeps its memory. The last `body_bytes_max` bytes of the body are kept; after `bytes_max` of
- * the answer it counts as complete. It holds pointers to itself: it may not be moved from here to
- * the last answer_feed. */
+/* Prepares the parser for one response. `answer` must be zeroed or previously used, and its buffers
+ * are reused. Only the last `body_bytes_max` bytes of the body are kept, and parsing stops after
+ * `bytes_max` bytes of input. The struct points to itself and must not be moved while it is
+ * parsing. */
 void answer_begin(struct answer *answer, bool head_only, uint64_t body_bytes_max,
                   uint64_t bytes_max);
+/* Frees the parser's buffers. Accepts a zeroed struct. */
 void answer_deinit(struct answer *answer);
 
-/* Takes the next bytes. True when no more are needed: then either answer_has_status, or
- * `*problem` is set to Go's words for what is wrong (static). */
+/* Parses the next bytes. Returns true if no more input is needed. In that case either
+ * answer_has_status is true, or `*problem` is set to a static error text in Go's wording. */
 bool answer_feed(struct answer *answer, struct slice bytes, const char **problem);
 
-/* The other side has closed: whether the answer is complete with that. */
+/* Tells the parser that the peer has closed the connection. Returns true if the response is
+ * complete. */
 bool answer_end(struct answer *answer);
 
-/* The final status is known, and counts from here on, whatever becomes of the body. */
+/* Returns true once the headers of the final (not 1xx) response have been parsed. The status stays
+ * valid even if the body turns out to be malformed. */
 bool answer_has_status(const struct answer *answer);
+/* Returns the status code. answer_has_status must be true. */
 unsigned answer_status(const struct answer *answer);
 
-/* X-Consul-Index, which a blocking query goes on from; 0: there is none. */
+/* Returns the value of X-Consul-Index, or 0 if the header is absent. */
 uint64_t answer_index(const struct answer *answer);
 
-/* All three valid until the next call with the answer. */
+/* Returns the reason phrase of the status line. The slice is valid until `answer` is next
+ * modified. */
 struct slice answer_reason(const struct answer *answer);
-struct slice answer_location(const struct answer *answer); /* empty: none */
+/* Returns the Location header, or an empty slice if it is absent or too long. The slice is valid
+ * until `answer` is next modified. */
+struct slice answer_location(const struct answer *answer);
+/* Returns up to the last body_bytes_max bytes of the body. The slice is valid until `answer` is
+ * next modified. */
 struct slice answer_body(const struct answer *answer);
-/* For who takes the body in pieces. */
+/* Discards the body received so far, for callers that consume it incrementally. */
 void answer_drop_body(struct answer *answer);
 
 #endif

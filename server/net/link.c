@@ -1,3 +1,5 @@
+/* Implements framed connections between servers, including the hello exchange and reconnection. */
+
 #include "server/net/link.h"
 
 #include <assert.h>
@@ -18,9 +20,11 @@ enum {
     LINK_TYPE_REFUSAL = 2,
     LINK_FRAME_HEADER_BYTES = 16,
     LINK_READ_BYTES = 64 * 1024,
+    /* Maximum payload size of a frame before the hellos have been exchanged. */
     LINK_HELLO_BYTES_MAX = 1024,
-    LINK_REFUSAL_BYTES_MAX = 512,         /* of its text */
-    LINK_KEEP_BUFFER_BYTES = 1024 * 1024, /* larger ones are given back once they are empty */
+    /* Maximum length of the reason text in a refusal between servers. */
+    LINK_REFUSAL_BYTES_MAX = 512,
+    LINK_KEEP_BUFFER_BYTES = 1024 * 1024, /* Larger buffers are freed when they become empty. */
 };
 
 enum link_state { LINK_IDLE, LINK_RESOLVING, LINK_CONNECTING, LINK_GREETING, LINK_UP };
@@ -31,33 +35,33 @@ struct link {
     const struct link_identity *self;
     const struct link_handlers *handlers;
     void *context;
-    struct link_listener *listener; /* NULL: dialled */
-    struct link *next, *previous;   /* in the listener's list */
+    struct link_listener *listener; /* NULL for an outgoing link. */
+    struct link *next, *previous;   /* Neighbors in the listener's list. */
 
     char host_name[256];
     char address[280];
     uint16_t port;
 
     enum link_state state;
-    bool freed;       /* link_free was called: no more callbacks */
-    bool failing;     /* link_fail is under way */
-    int handles_open; /* uv handles, requests and the stream that still refer to this memory */
+    bool freed;       /* link_free was called, so no more callbacks are made. */
+    bool failing;     /* link_fail is running. */
+    int handles_open; /* Number of libuv handles, requests and streams that point to this link. */
     uint32_t reconnect_ms;
-    unsigned tries; /* which of a name's addresses is next */
+    unsigned tries; /* Selects the next of a host name's addresses. */
     struct stream stream;
-    uv_timer_t timer; /* hand-shake limit, or the next try */
+    uv_timer_t timer; /* Handshake timeout or reconnect delay. */
     uv_getaddrinfo_t resolve;
     struct stream_write write;
     bool writing;
     struct link_identity peer;
     struct buffer in;
-    size_t in_at;          /* parsed up to here */
-    struct buffer out;     /* queued */
-    struct buffer sending; /* the stream's while `writing` */
+    size_t in_at;          /* Offset up to which `in` has been parsed. */
+    struct buffer out;     /* Queued frames. */
+    struct buffer sending; /* Lent to the stream while `writing` is true. */
 };
 
 struct link_listener {
-    struct port *port; /* where the connections come from */
+    struct port *port; /* The port that accepts the connections. */
     uv_loop_t *loop;
     const struct link_identity *self;
     const struct link_handlers *handlers;
@@ -68,7 +72,7 @@ struct link_listener {
 static void link_try(struct link *link);
 static void link_fail(struct link *link, const char *reason);
 
-/* All links run on the loop's thread: the tables are made once. */
+/* Computes a CRC-32C. The static tables need no lock, because all links run on one thread. */
 static uint32_t link_checksum(const void *data, size_t size)
 {
     static struct crc32c tables;
@@ -164,12 +168,12 @@ void link_free(struct link *link)
     link_unlist(link);
     stream_close(&link->stream);
     if (link->state == LINK_RESOLVING) {
-        (void)uv_cancel((uv_req_t *)&link->resolve); /* Its callback comes in any case. */
+        (void)uv_cancel((uv_req_t *)&link->resolve); /* The callback runs either way. */
     }
     uv_close((uv_handle_t *)&link->timer, link_on_handle_closed);
 }
 
-/* --- frames out --- */
+/* --- sending frames --- */
 
 static void link_put_u32(char *at, uint32_t value)
 {
@@ -188,8 +192,7 @@ static bool link_queue(struct link *link, uint8_t type, struct slice payload)
     }
     header = buffer_reserve(&link->out, LINK_FRAME_HEADER_BYTES + payload.size);
     if (header == NULL) {
-        link->out.failed =
-            false; /* The frame is lost as a whole; what was queued before is sound. */
+        link->out.failed = false; /* Only this frame is lost. The earlier ones are intact. */
         return false;
     }
     link_put_u32(header, (uint32_t)payload.size);
@@ -284,7 +287,7 @@ static void link_send_hello(struct link *link)
     hello_put(&hello, link->self);
     if (!hello.failed) {
         (void)link_queue(link, LINK_TYPE_HELLO,
-                         buffer_slice(&hello)); /* Else the hand-shake times out. */
+                         buffer_slice(&hello)); /* If this fails, the handshake times out. */
     }
     buffer_deinit(&hello);
     link_flush(link);
@@ -298,7 +301,7 @@ static void link_refused(struct link *link, const char *reason)
     link_reject(link, reason);
 }
 
-/* Whether the other side is one of ours; if not, the link is refused. */
+/* Returns true if the peer is in the same datacenter and cluster. Otherwise, refuses the link. */
 static bool link_check_peer(struct link *link)
 {
     char reason[LINK_REFUSAL_BYTES_MAX + 1];
@@ -310,7 +313,7 @@ static bool link_check_peer(struct link *link)
     return false;
 }
 
-/* On a link that is up: the other side has learned of its cluster. */
+/* Handles a repeated hello, which the peer sends when it has learned its cluster ID. */
 static void link_on_hello_again(struct link *link, struct slice payload)
 {
     struct link_identity peer;
@@ -344,7 +347,7 @@ static void link_on_hello(struct link *link, struct slice payload)
     link->handlers->on_up(link->handlers->context, link, &link->peer);
 }
 
-/* --- frames in --- */
+/* --- receiving frames --- */
 
 static uint32_t link_get_u32(const char *at)
 {
@@ -382,7 +385,8 @@ static void link_on_frame(struct link *link, uint8_t type, struct slice payload)
     }
 }
 
-/* Takes one frame from `in`; false when there is none complete, or the link has failed. */
+/* Processes one frame from `in`. Returns false if no complete frame is available or the link has
+ * failed. */
 static bool link_parse_frame(struct link *link)
 {
     const char *at = link->in.data + link->in_at;
@@ -445,7 +449,7 @@ static void link_on_read(struct stream *stream, ssize_t count)
     link_parse(link);
 }
 
-/* --- life --- */
+/* --- lifecycle --- */
 
 static void link_on_timer(uv_timer_t *timer)
 {
@@ -461,7 +465,8 @@ static void link_on_timer(uv_timer_t *timer)
     }
 }
 
-/* Ends the present connection. A dialled link tries again later, an incoming one is freed. */
+/* Closes the current connection. An outgoing link reconnects later, and an incoming link is
+ * freed. */
 static void link_fail(struct link *link, const char *reason)
 {
     const bool was_up = link->state == LINK_UP;
@@ -491,7 +496,7 @@ static void link_fail(struct link *link, const char *reason)
                                                                         : link->reconnect_ms * 2;
 }
 
-/* The connection stands: read, and let the dialler speak first. */
+/* Starts the handshake on an established connection. The dialing side sends its hello first. */
 static void link_greet(struct link *link)
 {
     int rc;
@@ -536,7 +541,7 @@ static void link_connect(struct link *link, const struct sockaddr *address)
     int rc;
 
     link->state = LINK_CONNECTING;
-    /* The last socket may still be closing; its memory is needed, so try a little later. */
+    /* The stream cannot be reused while the previous socket is closing, so try again later. */
     if (link->stream.closing) {
         link_fail(link, "the previous connection is still closing");
         return;
@@ -550,7 +555,8 @@ static void link_connect(struct link *link, const struct sockaddr *address)
     }
 }
 
-/* Another one with each try: a name can have addresses on which nobody listens ("localhost"). */
+/* Picks the next address in rotation, because the peer may not listen on every address of a name
+ * such as "localhost". */
 static const struct addrinfo *link_choose_address(struct link *link, const struct addrinfo *found)
 {
     const struct addrinfo *it = found;
@@ -623,7 +629,7 @@ int link_dial(uv_loop_t *loop, const char *address, uint16_t default_port,
                           address);
     }
     link_endpoint(link->address, sizeof(link->address), link->host_name, link->port);
-    /* From the timer, so that no handler runs inside this call. */
+    /* Connect from the timer, so that no handler runs inside this call. */
     (void)uv_timer_start(&link->timer, link_on_timer, 0, 0);
     *out = link;
     return 0;
@@ -643,9 +649,9 @@ void link_identity_changed(struct link *link)
 {
     if (link->freed || link->state < LINK_GREETING ||
         (link->state == LINK_GREETING && link->listener != NULL)) {
-        return; /* No hello was sent yet. */
+        return; /* No hello has been sent yet. */
     }
-    link_send_hello(link); /* Before it may end, so that both sides can tell why. */
+    link_send_hello(link); /* Send this before the check, so that both sides can log a mismatch. */
     if (link_is_up(link)) {
         (void)link_check_peer(link);
     }
@@ -678,7 +684,7 @@ void *link_context(const struct link *link)
 
 /* --- listening --- */
 
-/* A link for a connection that comes in. NULL: no memory. */
+/* Creates a link for an incoming connection. Returns NULL if memory runs out. */
 static struct link *link_new_incoming(struct link_listener *listener)
 {
     struct link *link = link_new(listener->loop, listener->self, listener->handlers);
@@ -698,7 +704,8 @@ static struct link *link_new_incoming(struct link_listener *listener)
     return link;
 }
 
-/* The link has got its stream, unless `status` says otherwise. */
+/* Starts the handshake on an incoming link. Frees the link instead if `status` is an error or there
+ * are too many links. */
 static void link_admit(struct link *link, int status)
 {
     struct sockaddr_storage peer;
@@ -713,7 +720,7 @@ static void link_admit(struct link *link, int status)
     link_greet(link);
 }
 
-/* The port has read the protocol byte. */
+/* Takes over a connection after the port has read its protocol byte. */
 static void link_take(void *context, struct stream *stream)
 {
     struct link_listener *listener = context;
@@ -746,7 +753,7 @@ void link_listener_identity_changed(struct link_listener *listener)
     struct link *next;
 
     for (struct link *link = listener->links; link != NULL; link = next) {
-        next = link->next; /* It may end, and then leaves the list. */
+        next = link->next; /* The call below may remove `link` from the list. */
         link_identity_changed(link);
     }
 }

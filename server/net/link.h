@@ -1,20 +1,21 @@
 #ifndef SERVER_NET_LINK_H
 #define SERVER_NET_LINK_H
 
-/* Framed TCP connections between servers: what Raft messages, RPC and membership travel on. Each
- * side opens a connection of its own to the other; a connection starts with one protocol byte (as
- * in Consul, so that other protocols can join on the port) and a hello that names datacenter, node,
- * version and cluster, which the other side answers with its own. A server refuses a hello from
- * another datacenter, or from another cluster than its own: a zero id is none's. A server that
- * learns of its cluster says its hello again on all links that are up.
+/* Links are framed TCP connections between servers. They carry Raft, RPC and membership messages.
  *
- * Frame: u32 payload size, u8 version, u8 type, u16 zero, u32 CRC-32C of the payload, u32 CRC-32C
- * of the twelve bytes before; then the payload. Little-endian. Frames of an unknown type are handed
- * up like any other, so that versions can mix; one that is damaged or too large ends the
- * connection.
+ * Each server opens its own connection to every other one. A connection starts with one protocol
+ * byte, as in Consul, so that several protocols can share the port. The two sides then exchange
+ * hellos that name their datacenter, node, version and cluster. A server refuses a peer from
+ * another datacenter or cluster, but a zero cluster ID matches any cluster. A server that learns
+ * its cluster ID sends its hello again on all links.
  *
- * Everything runs on the loop. Sends are queued, and written by link_flush, so that one turn of the
- * loop makes one write per peer. */
+ * A frame has a 16-byte little-endian header, followed by the payload. The header holds a u32
+ * payload size, a u8 version, a u8 type, a u16 zero, the u32 CRC-32C of the payload, and the u32
+ * CRC-32C of the preceding twelve bytes. Frames of unknown types are delivered like any other, so
+ * that versions can be mixed. A corrupt or oversized frame closes the connection.
+ *
+ * All code runs on the event loop thread. link_send only queues a frame and link_flush writes the
+ * queue, so one loop iteration needs one write per peer. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -26,35 +27,39 @@
 #include "kv/util/uuid.h"
 
 enum {
-    LINK_PROTOCOL_BYTE = 0x50, /* 'P'; Consul's own are 0 to 8 */
+    LINK_PROTOCOL_BYTE = 0x50, /* The letter 'P'. Consul uses the values 0 to 8. */
     LINK_VERSION = 1,
+    /* Maximum payload size of a frame between servers. */
     LINK_FRAME_BYTES_MAX = 64 * 1024 * 1024,
-    LINK_QUEUE_BYTES_MAX =
-        16 * 1024 * 1024, /* unsent, per connection: beyond it no further frame is taken */
+    /* Maximum amount of unsent data per link. Beyond it, new frames are dropped. */
+    LINK_QUEUE_BYTES_MAX = 16 * 1024 * 1024,
+    /* Maximum size of a server's node name, including the terminating NUL. */
     LINK_NAME_BYTES_MAX = 128,
-    LINK_INCOMING_MAX = 256,    /* connections per listener */
-    LINK_HANDSHAKE_MS = 5000,   /* for connect and hello */
-    LINK_RECONNECT_MS_MIN = 50, /* doubles up to the maximum while dialling fails */
+    LINK_INCOMING_MAX = 256,    /* Maximum number of incoming links per listener. */
+    LINK_HANDSHAKE_MS = 5000,   /* Timeout for connecting, and again for exchanging hellos. */
+    LINK_RECONNECT_MS_MIN = 50, /* Initial reconnect delay. It doubles after each failure. */
+    /* Maximum delay between attempts to reconnect to a server. */
     LINK_RECONNECT_MS_MAX = 1000,
-    LINK_UNACKNOWLEDGED_MS =
-        10000,            /* TCP_USER_TIMEOUT: sent and not acknowledged for so long: dead */
-    LINK_KEEPALIVE_S = 5, /* silence after which TCP asks whether the other side is there, and how
-                             often: an incoming link sends nothing that could go unacknowledged */
+    /* The connection fails if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT). */
+    LINK_UNACKNOWLEDGED_MS = 10000,
+    /* Idle time before TCP keepalive probes, and the interval between them. An incoming link needs
+     * the probes because it may never send data of its own. */
+    LINK_KEEPALIVE_S = 5,
 };
 
-/* Frame types below this one are the link's own (hello, refusal). */
+/* Frame types below this value are reserved for the link itself (hello and refusal). */
 enum { LINK_TYPE_FIRST = 16 };
 
-/* Who speaks. */
+/* The identity that a server announces in its hello. */
 struct link_identity {
     struct uuid id;
     char name[LINK_NAME_BYTES_MAX];
     char datacenter[64];
-    char address[64]; /* advertised IP */
+    char address[64]; /* The advertised IP address. */
     uint16_t serf_port;
     uint16_t server_port;
-    struct uuid cluster_id; /* zero: it has none yet, or does not know it */
-    bool has_cluster_id;    /* of a peer: its version knows of them */
+    struct uuid cluster_id; /* Zero if the server does not have or know one yet. */
+    bool has_cluster_id;    /* The peer's version supports cluster IDs. */
 };
 
 struct link;
@@ -62,64 +67,75 @@ struct link_listener;
 struct port;
 
 struct link_handlers {
-    const struct trust *trust; /* of links that dial (port.h); NULL: plain */
+    /* Security settings for outgoing links (port.h). NULL means unencrypted. */
+    const struct trust *trust;
     void *context;
-    /* Both hellos were exchanged; `peer` is valid until on_down. */
+    /* The hellos have been exchanged. `peer` is valid until on_down. */
     void (*on_up)(void *context, struct link *link, const struct link_identity *peer);
-    /* Was up, and is not any more. A dialled link goes on trying by itself; an incoming one is
-     * freed after this. */
+    /* A link that was up has gone down. An outgoing link keeps reconnecting, and an incoming link
+     * is freed after this call. */
     void (*on_down)(void *context, struct link *link, const char *reason);
-    /* The payload is borrowed for the call. */
+    /* Delivers a frame. The payload is borrowed for the call. */
     void (*on_frame)(void *context, struct link *link, uint8_t type, struct slice payload);
-    /* A dialled link could not be made (and will be tried again). May be NULL. */
+    /* An outgoing link failed to connect and will try again. May be NULL. */
     void (*on_failed)(void *context, struct link *link, const char *reason);
-    /* One side has refused the other, as of another datacenter or cluster, or for what it is told
-     * by the caller; the link ends, as the other handlers tell. May be NULL. */
+    /* One side has refused the other, because of a datacenter or cluster mismatch or because the
+     * peer called link_reject. The link then fails in the usual way. May be NULL. */
     void (*on_refused)(void *context, struct link *link, const char *reason);
 };
 
-/* Dials `address` ("host", "host:port", "[v6]:port") now and, whenever it is down, again with
- * back-off, until link_free. Handlers and identity are borrowed for the link's life. STORE_ENOMEM
- * or a bad address: negative, with `err`. */
+/* Creates an outgoing link to `address` ("host", "host:port" or "[v6]:port"). The link reconnects
+ * with backoff whenever it is down, until link_free. `self` and `handlers` are borrowed for its
+ * lifetime. Returns 0, or fills `err` and returns STORE_ENOMEM or, for an invalid address,
+ * STORE_EIO. */
 int link_dial(uv_loop_t *loop, const char *address, uint16_t default_port,
               const struct link_identity *self, const struct link_handlers *handlers,
               struct link **out, struct errmsg *err);
-/* Ends the link without on_down; its memory goes in a later turn of the loop. NULL is accepted. */
+/* Closes the link without calling on_down. The memory is released in a later loop iteration.
+ * Accepts NULL. */
 void link_free(struct link *link);
 
-/* Ends the present connection (on_down is called) of a link to somebody else than it should be. The
- * dialling side, which an incoming link's refusal tells why, tries again after the longest
- * back-off.
- */
+/* Closes the current connection because the peer is not the expected server, and calls on_down if
+ * the link was up. An incoming link first sends `reason` to the peer. The dialing side retries
+ * after the maximum backoff. */
 void link_reject(struct link *link, const char *reason);
 
-/* To be called when cluster_id of the identity that the link was made with has changed: says its
- * hello again, and ends if the other side is of another cluster. */
+/* Call this after the cluster_id in the link's `self` identity has changed. It sends the hello
+ * again, and closes the connection if the peer belongs to another cluster. */
 void link_identity_changed(struct link *link);
 
-/* Writes "ip:port", or "[ip]:port" for IPv6: what link_dial takes. */
+/* Writes "ip:port", or "[ip]:port" for IPv6, in the form that link_dial accepts. The text is
+ * truncated to fit `out_bytes`. */
 void link_endpoint(char *out, size_t out_bytes, const char *ip, uint16_t port);
 
+/* Returns true if the link is connected and the hellos have been exchanged. */
 bool link_is_up(const struct link *link);
-/* Who the other side is; only while the link is up, or in on_down. */
+/* Returns the peer's identity. It is valid only while the link is up and during on_down. */
 const struct link_identity *link_peer(const struct link *link);
-const char *link_address(const struct link *link); /* as dialled, or the remote IP */
-/* The caller's, for finding its own things from a link. */
+/* Returns the dialed "host:port" or, for an incoming link, the peer's IP address. The link owns the
+ * string. */
+const char *link_address(const struct link *link);
+/* Stores a pointer for the caller's own use. The link does not own it. */
 void link_set_context(struct link *link, void *context);
+/* Returns the pointer from link_set_context, or NULL if none was set. */
 void *link_context(const struct link *link);
 
-/* Queues a frame. False when the link is down or its queue is full: the frame is lost. */
+/* Queues a frame with a copy of `payload`. `type` must be at least LINK_TYPE_FIRST. Drops the frame
+ * and returns false if the link is down, its queue is full or memory runs out. */
 bool link_send(struct link *link, uint8_t type, struct slice payload);
-/* Writes what was queued. */
+/* Starts writing the queued frames. A write error takes the link down, possibly during this
+ * call. */
 void link_flush(struct link *link);
 
-/* Takes the links that come in at the port, which must outlive the listener. */
+/* Accepts incoming links on `port`. `port`, `self` and `handlers` must outlive the listener.
+ * Returns 0 and stores the listener in `*out`, to be freed with link_listener_free. Returns
+ * STORE_ENOMEM and fills `err` if memory runs out. */
 int link_serve(uv_loop_t *loop, struct port *port, const struct link_identity *self,
                const struct link_handlers *handlers, struct link_listener **out,
                struct errmsg *err);
-/* link_identity_changed for all connections that came through it. */
+/* Calls link_identity_changed for all incoming links of the listener. */
 void link_listener_identity_changed(struct link_listener *listener);
-/* Closes it and all connections that came through it, without on_down. NULL is accepted. */
+/* Frees the listener and all its incoming links without calling on_down. Accepts NULL. */
 void link_listener_free(struct link_listener *listener);
 
 #endif

@@ -1,3 +1,5 @@
+/* Encodes and decodes yamux frames, and tracks the channels and their windows. */
+
 #include "server/net/mux.h"
 
 #include <assert.h>
@@ -20,7 +22,7 @@ enum frame_flags {
 
 enum {
     BUCKETS_MIN = 16,
-    ID_LAST = INT32_MAX, /* of the channels that we open: another connection begins anew */
+    ID_LAST = INT32_MAX, /* Highest channel ID. A new connection is needed after it. */
 };
 
 struct frame {
@@ -31,7 +33,7 @@ struct frame {
     uint32_t length;
 };
 
-/* --- frames out --- */
+/* --- sending frames --- */
 
 static void put_u32(unsigned char *to, uint32_t value)
 {
@@ -58,8 +60,8 @@ static void mux_put_frame(struct mux *mux, enum frame_type type, unsigned flags,
     buffer_append(&mux->out, header, sizeof(header));
 }
 
-/* The channel's last frame, if nothing follows it yet: flags may be added to it. NULL: there is
- * none. */
+/* Returns the last frame in `out` if it belongs to this channel and can still be amended, or else
+ * NULL. */
 static unsigned char *mux_last_frame(struct mux *mux, const struct mux_channel *channel)
 {
     return mux->last_id == channel->id && !mux->out.failed
@@ -86,7 +88,7 @@ static struct mux_channel *mux_find(const struct mux *mux, uint32_t id)
     return channel;
 }
 
-/* Makes room for one more channel. False: no memory. */
+/* Grows the hash table if one more channel requires it. Returns false if memory runs out. */
 static bool mux_grow(struct mux *mux)
 {
     struct mux_channel **old = mux->buckets;
@@ -189,7 +191,7 @@ void mux_write(struct mux *mux, struct mux_channel *channel, struct slice bytes)
         return;
     }
     if (last != NULL && last[1] == FRAME_WINDOW && get_u32(last + 8) == 0) {
-        last[1] = FRAME_DATA; /* The greeting, which says nothing else, carries them. */
+        last[1] = FRAME_DATA; /* Reuse the empty SYN or ACK frame for the data. */
         put_u32(last + 8, (uint32_t)bytes.size);
     } else {
         mux_put_frame(mux, FRAME_DATA, 0, channel->id, (uint32_t)bytes.size);
@@ -250,7 +252,7 @@ static void mux_end(struct mux *mux, struct mux_channel *channel, enum mux_end e
     }
     channel->ended = true;
     if (end != MUX_FINISHED) {
-        channel->finished = true; /* Nobody reads what we send. */
+        channel->finished = true; /* The peer would ignore further data. */
     }
     mux->handlers->on_end(mux->context, channel, end);
 }
@@ -270,7 +272,7 @@ void mux_break(struct mux *mux)
     }
 }
 
-/* --- frames in --- */
+/* --- receiving frames --- */
 
 static bool mux_fail(struct mux *mux, enum mux_reason reason)
 {
@@ -278,7 +280,8 @@ static bool mux_fail(struct mux *mux, enum mux_reason reason)
     return false;
 }
 
-/* Takes a new channel, or refuses it. False: the other side may not open this one. */
+/* Accepts or refuses a channel that the peer opens. Returns false if opening it violates the
+ * protocol. */
 static bool mux_accept(struct mux *mux, uint32_t id)
 {
     struct mux_channel *channel = NULL;
@@ -299,7 +302,7 @@ static bool mux_accept(struct mux *mux, uint32_t id)
     return true;
 }
 
-/* A frame of a channel; its payload follows. */
+/* Handles the header of a data or window frame. Returns false on a protocol error. */
 static bool mux_take_channel_frame(struct mux *mux, const struct frame *frame)
 {
     if ((frame->flags & FLAG_SYN) != 0 && !mux_accept(mux, frame->id)) {
@@ -311,7 +314,7 @@ static bool mux_take_channel_frame(struct mux *mux, const struct frame *frame)
     mux->receiver = NULL;
     mux->ends = false;
     if (channel == NULL) {
-        return true; /* We have closed it: what was under way is skipped. */
+        return true; /* The channel is already closed here, so skip its late frames. */
     }
     channel->accepted = channel->accepted || (frame->flags & FLAG_ACK) != 0;
     if ((frame->flags & FLAG_RST) != 0) {
@@ -326,7 +329,7 @@ static bool mux_take_channel_frame(struct mux *mux, const struct frame *frame)
                                       ? UINT32_MAX
                                       : channel->send_bytes + frame->length;
             mux->handlers->on_window(mux->context, channel);
-            channel = mux_find(mux, frame->id); /* It may have been closed. */
+            channel = mux_find(mux, frame->id); /* The handler may have closed the channel. */
         }
     } else if (frame->length > 0) {
         if (frame->length > channel->receive_bytes || channel->ended) {
@@ -373,7 +376,7 @@ static bool mux_take_frame(struct mux *mux)
     }
 }
 
-/* Hands on what has come of the present frame's payload, and returns its size. */
+/* Delivers the available part of the current frame's payload, and returns its size. */
 static size_t mux_take_payload(struct mux *mux, struct slice bytes)
 {
     const size_t size = bytes.size < mux->payload_bytes ? bytes.size : mux->payload_bytes;
@@ -382,7 +385,8 @@ static size_t mux_take_payload(struct mux *mux, struct slice bytes)
     if (mux->receiver != NULL) {
         mux->handlers->on_data(mux->context, mux->receiver, slice_from(bytes.data, size));
     }
-    if (mux->receiver != NULL && mux->payload_bytes == 0 && mux->ends) { /* not closed there */
+    /* on_data may have closed the channel, which clears mux->receiver. */
+    if (mux->receiver != NULL && mux->payload_bytes == 0 && mux->ends) {
         mux_end(mux, mux->receiver, MUX_FINISHED);
     }
     return size;

@@ -1,12 +1,13 @@
 #ifndef SERVER_NET_MUX_H
 #define SERVER_NET_MUX_H
 
-/* Many channels on one connection: yamux, as Consul speaks it. Pure: bytes go in, and events and
- * the bytes to send come out. mux_conn.h runs it on a socket.
+/* Implements yamux, the protocol with which Consul multiplexes many channels on one connection.
+ * This module does no I/O. It takes received bytes and produces callbacks and bytes to send.
+ * mux_conn.h connects it to a socket.
  *
- * A frame has 12 bytes, big-endian: version 0, type, flags, channel, length; behind a data frame
- * follow as many bytes. Each direction of a channel has a window: nobody sends more than the other
- * side has said that it takes. */
+ * A frame has a 12-byte big-endian header with the version (0), type, flags, channel ID and length.
+ * In a data frame, `length` bytes of payload follow. Each direction of a channel has a flow-control
+ * window, and a sender must not exceed the window that the receiver has granted. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -17,13 +18,16 @@
 
 enum {
     MUX_HEADER_BYTES = 12,
-    MUX_WINDOW_BYTES = 256 * 1024, /* of a new channel, each way; fixed by the protocol */
-    MUX_CHANNELS_MAX = 16 * 1024,  /* open at once; others are refused */
+    /* Initial window of a channel in each direction, fixed by the protocol. */
+    MUX_WINDOW_BYTES = 256 * 1024,
+    /* Maximum number of open channels on one multiplexed connection. Further channels are
+     * refused. */
+    MUX_CHANNELS_MAX = 16 * 1024,
 };
 
-/* Reasons of a go away; those from 16 on are our own. */
+/* Reason codes of a go-away frame. Codes from 16 up are Proconsul extensions. */
 enum mux_reason {
-    MUX_STOPPING = 0, /* no new channels; those that are open go on */
+    MUX_STOPPING = 0, /* No new channels are accepted, but open ones continue. */
     MUX_PROTOCOL_ERROR = 1,
     MUX_INTERNAL_ERROR = 2,
     MUX_OTHER_DATACENTER = 16,
@@ -31,29 +35,30 @@ enum mux_reason {
 };
 
 enum mux_end {
-    MUX_FINISHED, /* the other side sends no more, but may read on */
-    MUX_RESET,    /* it has given the channel up */
-    MUX_REFUSED,  /* the same, and never looked at what was sent */
+    MUX_FINISHED, /* The peer has finished sending, but may still read. */
+    MUX_RESET,    /* The peer has aborted the channel. */
+    MUX_REFUSED,  /* The peer has rejected the channel without reading any of its data. */
 };
 
-/* A part of its owner's memory from mux_open, or on_open, until mux_close. Private but for
- * `send_bytes`. */
+/* A channel. The caller embeds it in its own memory, which must stay valid from mux_open or on_open
+ * until mux_close. All members except `send_bytes` are private. */
 struct mux_channel {
-    struct mux_channel *next; /* in its bucket */
-    uint32_t id;              /* 0: not open */
-    uint32_t send_bytes;      /* that the other side takes now */
-    uint32_t receive_bytes;   /* that it may send */
-    uint32_t taken_bytes;     /* by our owner, not yet added to the above */
-    bool accepted;            /* both sides know of the channel */
-    bool finished;            /* we have sent all */
-    bool ended;               /* the other side has */
+    struct mux_channel *next; /* Next channel in the hash bucket. */
+    uint32_t id;              /* 0 if the channel is not open. */
+    uint32_t send_bytes;      /* Send window: bytes that the peer accepts now. */
+    uint32_t receive_bytes;   /* Receive window: bytes that the peer may send. */
+    uint32_t taken_bytes;     /* Bytes consumed but not yet added back to the receive window. */
+    bool accepted;            /* Both sides know about the channel. */
+    bool finished;            /* This side has finished sending. */
+    bool ended;               /* The peer has finished sending. */
 };
 
-/* Each may call any function of this header but mux_feed and mux_deinit. */
+/* Callbacks of a multiplexer. They may call any function in this header except mux_feed and
+ * mux_deinit. */
 struct mux_handlers {
-    /* The other side opens a channel: where it is kept; NULL: it is refused. */
+    /* The peer opens a channel. Returns the memory for it, or NULL to refuse it. */
     struct mux_channel *(*on_open)(void *context);
-    /* The next bytes, at least one. Once the owner is done with them: mux_taken. */
+    /* Delivers one or more bytes, borrowed for the call. Call mux_taken once they are consumed. */
     void (*on_data)(void *context, struct mux_channel *channel, struct slice bytes);
     /* send_bytes has grown. */
     void (*on_window)(void *context, struct mux_channel *channel);
@@ -64,58 +69,65 @@ struct mux_handlers {
 struct mux {
     const struct mux_handlers *handlers;
     void *context;
-    struct buffer out; /* to be sent: the host takes it from the front, and calls mux_sent */
-    size_t last_at;    /* in `out`: the last frame, if it may still be changed, of the channel */
-    uint32_t last_id;  /* with this id; 0: it may not */
+    /* Bytes to send. The caller removes them from the front and calls mux_sent. */
+    struct buffer out;
+    size_t last_at;   /* Offset in `out` of the last frame. */
+    uint32_t last_id; /* Channel ID of that frame, or 0 if it can no longer be amended. */
 
-    struct mux_channel **buckets; /* by id */
-    size_t bucket_count;          /* a power of two, or 0 */
+    struct mux_channel **buckets; /* Hash table of channels by ID. */
+    size_t bucket_count;          /* A power of two, or 0. */
     uint32_t seed;
     size_t channel_count;
-    uint32_t next_id; /* of the next channel that we open */
-    bool opens;       /* we open channels, the other side does not */
-    bool leaves;      /* the other side takes no new channels */
-    bool stopping;    /* we take none */
+    uint32_t next_id; /* ID for the next channel that this side opens. */
+    bool opens;       /* This side opens the channels, and the peer may not. */
+    bool leaves;      /* The peer accepts no new channels. */
+    bool stopping;    /* This side accepts no new channels. */
 
-    /* Input. */
+    /* State of the frame that is being received. */
     unsigned char header[MUX_HEADER_BYTES];
     size_t header_bytes;
-    uint32_t payload_bytes;       /* that are to come */
-    struct mux_channel *receiver; /* of these; NULL: nobody's */
-    bool ends;                    /* the other side's last bytes */
+    uint32_t payload_bytes;       /* Payload bytes still expected. */
+    struct mux_channel *receiver; /* Channel that receives the payload. NULL discards it. */
+    bool ends;                    /* The frame is the peer's last one on that channel. */
 };
 
-/* `opens`: this side is the one that opens channels. Handlers are borrowed for its life. `seed`:
- * any number that the other side does not know, so that it cannot choose channels which are slow to
- * find. */
+/* Initializes a multiplexer. `opens` is true on the side that opens channels. `seed` must be
+ * unknown to the peer, so that the peer cannot choose channel IDs that collide in the hash table.
+ * `handlers` is borrowed until mux_deinit. Cannot fail. */
 void mux_init(struct mux *mux, bool opens, uint32_t seed, const struct mux_handlers *handlers,
               void *context);
-/* No channel may be left: see mux_break. */
+/* Frees the multiplexer's buffers. No channel may still be open; see mux_break. */
 void mux_deinit(struct mux *mux);
 
-/* Takes what came. False: the other side has broken the protocol, or there is no memory: `out` ends
- * with a go away, and the connection is to be closed. */
+/* Processes received bytes and calls the handlers. Returns false if the peer has violated the
+ * protocol or memory has run out. The caller must then close the connection. After a protocol
+ * violation, `out` ends with a go-away frame for the peer. */
 bool mux_feed(struct mux *mux, struct slice bytes);
-/* `out` was taken: what is in it will not be changed any more. */
+/* Call this after taking bytes from `out`, so that frames already written are no longer amended. */
 void mux_sent(struct mux *mux);
 
-/* Opens a channel. False: the other side takes none, there are too many, or all numbers are used
- * up: another connection is needed. */
+/* Opens a channel. Returns false if the peer accepts no new channels, too many are open, the IDs
+ * are used up, or memory runs out. The caller then needs another connection. */
 bool mux_open(struct mux *mux, struct mux_channel *channel);
-/* Sends the bytes; at most channel->send_bytes. */
+/* Appends a copy of `bytes` to `out` as data for the channel. The size must not exceed
+ * channel->send_bytes. A failed allocation sets out.failed. */
 void mux_write(struct mux *mux, struct mux_channel *channel, struct slice bytes);
-/* The owner is done with so many bytes: the other side may send as many more. */
+/* Reports that `bytes` received bytes have been consumed, which lets the peer send that many
+ * more. */
 void mux_taken(struct mux *mux, struct mux_channel *channel, size_t bytes);
-/* We send no more. */
+/* Half-closes the channel, telling the peer that no more data will be sent. Further calls do
+ * nothing. */
 void mux_finish(struct mux *mux, struct mux_channel *channel);
-/* Forgets the channel; unless it was finished, the other side is told that it was given up. */
+/* Removes the channel, after which its memory may be freed. Unless mux_finish was called, the peer
+ * receives a reset. */
 void mux_close(struct mux *mux, struct mux_channel *channel);
 
-/* Asks the other side to answer; any byte from there is an answer. */
+/* Queues a ping. Any data from the peer can be treated as the reply. */
 void mux_ping(struct mux *mux);
-/* Takes no new channels from now on. */
+/* Refuses new channels from now on, and queues a go-away frame with `reason`. */
 void mux_go_away(struct mux *mux, enum mux_reason reason);
-/* The connection is gone: each channel is forgotten, after its on_end with MUX_RESET. */
+/* Call this when the connection is lost. It calls on_end with MUX_RESET for each channel and then
+ * removes the channel. */
 void mux_break(struct mux *mux);
 
 #endif

@@ -1,3 +1,5 @@
+/* Runs the yamux multiplexer over a socket, and presents its channels as streams. */
+
 #include "server/net/mux_conn.h"
 
 #include <assert.h>
@@ -10,17 +12,17 @@
 
 enum {
     MUX_CONN_READ_BYTES = 64 * 1024,
-    MUX_CONN_KEEP_BYTES = 4096,         /* of memory for output that an idle connection keeps */
-    MUX_CONN_UNACKNOWLEDGED_MS = 10000, /* as LINK_UNACKNOWLEDGED_MS */
+    MUX_CONN_KEEP_BYTES = 4096, /* An idle connection frees an output buffer larger than this. */
+    MUX_CONN_UNACKNOWLEDGED_MS = 10000, /* TCP_USER_TIMEOUT, as for links between servers. */
     MUX_CONN_KEEPALIVE_S = 15,
 };
 
 enum mux_conn_state {
     MUX_CONN_CONNECTING,
-    MUX_CONN_HELLO,    /* waits for it, or for the answer to ours */
-    MUX_CONN_UP,       /* frames go back and forth */
-    MUX_CONN_REFUSING, /* has said why, and drops what comes until the other side closes */
-    MUX_CONN_DOWN,     /* the socket is closed; channels may still have to be */
+    MUX_CONN_HELLO,    /* Waiting for the peer's hello, or for its reply to the local one. */
+    MUX_CONN_UP,       /* Exchanging frames. */
+    MUX_CONN_REFUSING, /* The hello was refused. Input is discarded until the peer closes. */
+    MUX_CONN_DOWN,     /* The socket is closed, but channels may still be open. */
 };
 
 TAILQ_HEAD(stream_list, stream);
@@ -29,41 +31,42 @@ struct mux_conn {
     struct mux_conns *owner;
     LIST_ENTRY(mux_conn) entry;
     TAILQ_ENTRY(mux_conn) turn;
-    bool due; /* in owner->due */
+    bool due; /* The connection is in owner->due. */
     enum mux_conn_state state;
-    const struct mux_conn_handlers *handlers; /* NULL: nobody is told any more */
+    const struct mux_conn_handlers *handlers; /* NULL once no more callbacks may be made. */
     void *context;
     struct stream stream;
-    bool closed;               /* the stream */
-    const char *failure;       /* found in a call from outside: told in the trunk's turn */
-    struct buffer hello;       /* what came of it */
-    struct buffer flying;      /* on its way, */
-    struct stream_write write; /* by this */
+    bool closed;          /* `stream` has finished closing. */
+    const char *failure;  /* An error from mux_conn_connect, reported later from the event loop. */
+    struct buffer hello;  /* The part of the peer's hello received so far. */
+    struct buffer flying; /* Output that is being written. */
+    struct stream_write write; /* The write request for `flying`. */
     bool writing;
-    bool wrote; /* since the last tick */
+    bool wrote; /* Something was written since the last tick. */
     struct mux mux;
-    struct stream_list turns;   /* channels to be called back */
-    struct stream_list blocked; /* channels that could send if there were room */
-    struct stream *accepted;    /* by on_channel */
-    size_t stream_count;        /* channels whose on_close is to come */
-    size_t held_bytes;          /* that came for channels whose owners do not read */
-    uint64_t since_ms;          /* of the state */
-    uint64_t heard_ms;          /* when a byte came last */
-    uint64_t asked_ms;          /* when the other side was asked; 0: it need not answer */
+    struct stream_list turns;   /* Channels with pending callbacks. */
+    struct stream_list blocked; /* Channels that wait for space in the output buffer. */
+    struct stream *accepted;    /* The channel that on_channel has just accepted. */
+    size_t stream_count;        /* Number of channels whose on_close is still to be called. */
+    size_t held_bytes;          /* Input buffered for channels that are not being read. */
+    uint64_t since_ms;          /* When the current state was entered. */
+    uint64_t heard_ms;          /* When data last arrived. */
+    uint64_t asked_ms;          /* When the unanswered ping was sent, or 0 if there is none. */
 };
 
-/* One for all: what was read is handled before the next read, on the same thread. */
+/* All connections share this read buffer. That is safe because each read is processed before the
+ * next one, on the same thread. */
 static char mux_conn_input[MUX_CONN_READ_BYTES];
 
 static void mux_conns_on_prepare(uv_prepare_t *prepare);
 
-/* The trunk has something to do before the loop waits. */
+/* Schedules the connection for processing before the event loop next blocks. */
 static void mux_conn_set_due(struct mux_conn *conn)
 {
     if (!conn->due) {
         conn->due = true;
         TAILQ_INSERT_TAIL(&conn->owner->due, conn, turn);
-        (void)uv_prepare_start(&conn->owner->prepare, mux_conns_on_prepare); /* Never fails. */
+        (void)uv_prepare_start(&conn->owner->prepare, mux_conns_on_prepare); /* Cannot fail. */
     }
 }
 
@@ -88,7 +91,7 @@ static void channel_leave_list(struct stream *stream)
     channel->blocked = false;
 }
 
-/* Its owner is to be called back, or it may be able to write. */
+/* Schedules the channel to run its pending callbacks and continue its writes. */
 static void channel_set_due(struct stream *stream)
 {
     if (!stream->uv.channel.due) {
@@ -127,7 +130,7 @@ static void channel_drop_held(struct stream *stream)
     stream->uv.channel.held = NULL;
 }
 
-/* All that is not sent fails. */
+/* Fails all of the channel's unfinished writes with `status`. */
 static void channel_fail_writes(struct stream_channel *channel, int status)
 {
     struct stream_write *write;
@@ -139,7 +142,7 @@ static void channel_fail_writes(struct stream_channel *channel, int status)
     STAILQ_CONCAT(&channel->written, &channel->writing);
 }
 
-/* The other side has given the channel up, or is gone. */
+/* Fails the channel with `error`, for example after a reset or the loss of the connection. */
 static void channel_break(struct stream *stream, int error)
 {
     struct stream_channel *channel = &stream->uv.channel;
@@ -149,13 +152,13 @@ static void channel_break(struct stream *stream, int error)
     }
     channel->error = (short)error;
     channel_fail_writes(channel, error);
-    if (!channel->ended) { /* Else all has come, and can still be read. */
+    if (!channel->ended) { /* Input that is complete stays readable. */
         channel_drop_held(stream);
     }
     channel_set_due(stream);
 }
 
-/* How much the connection takes now. */
+/* Returns the free space in the connection's output buffer, in bytes. */
 static size_t mux_conn_room(const struct mux_conn *conn)
 {
     return conn->mux.out.size < MUX_CONN_QUEUE_BYTES_MAX
@@ -163,7 +166,7 @@ static size_t mux_conn_room(const struct mux_conn *conn)
                : 0;
 }
 
-/* Sends up to `max` bytes of the part, and returns how many. */
+/* Sends up to `max` bytes of `part`, within the channel's window, and returns the number sent. */
 static size_t channel_put(struct stream *stream, const uv_buf_t *part, size_t max)
 {
     struct mux_channel *mux = &stream->uv.channel.mux;
@@ -177,7 +180,7 @@ static size_t channel_put(struct stream *stream, const uv_buf_t *part, size_t ma
     return size;
 }
 
-/* Sends what is queued, as far as there is room. */
+/* Sends the channel's queued writes as far as its window and the output buffer allow. */
 static void channel_pump(struct stream *stream)
 {
     struct stream_channel *channel = &stream->uv.channel;
@@ -212,7 +215,8 @@ static void channel_pump(struct stream *stream)
     }
 }
 
-/* Hands bytes over as long as the owner reads. */
+/* Delivers `*bytes` to the channel's owner for as long as it keeps reading, and advances the
+ * slice. */
 static void channel_feed(struct stream *stream, struct slice *bytes)
 {
     struct stream_channel *channel = &stream->uv.channel;
@@ -222,7 +226,7 @@ static void channel_feed(struct stream *stream, struct slice *bytes)
         const size_t size = room.len < bytes->size ? room.len : bytes->size;
 
         if (size == 0) {
-            stream->reading = false; /* As libuv does it. */
+            stream->reading = false; /* Stop reading after an error. */
             stream->handlers->on_read(stream, UV_ENOBUFS);
             return;
         }
@@ -231,13 +235,13 @@ static void channel_feed(struct stream *stream, struct slice *bytes)
         bytes->size -= size;
         if (channel->mux.id != 0) {
             mux_taken(&stream->mux_conn->mux, &channel->mux, size);
-            mux_conn_set_due(stream->mux_conn); /* It may have said so. */
+            mux_conn_set_due(stream->mux_conn); /* mux_taken may have queued a window update. */
         }
         stream->handlers->on_read(stream, (ssize_t)size);
     }
 }
 
-/* Keeps what the owner does not read now: at most a window. */
+/* Buffers input that the owner is not reading now. Flow control limits this to one window. */
 static void channel_hold(struct stream *stream, struct slice bytes)
 {
     struct stream_channel *channel = &stream->uv.channel;
@@ -262,7 +266,7 @@ static void channel_feed_held(struct stream *stream)
     struct buffer *held = channel->held;
     struct slice rest = buffer_slice(held);
 
-    channel->held = NULL; /* The owner may close the stream. */
+    channel->held = NULL; /* Detach the buffer, because the owner may close the stream. */
     channel_feed(stream, &rest);
     if (rest.size == 0 || !stream->open) {
         channel_free_held(stream, held);
@@ -284,8 +288,8 @@ static void channel_end_reading(struct stream *stream)
     }
 }
 
-/* Tells the owner what has happened. The stream is in no list; the owner may free its memory in
- * on_close. */
+/* Runs the channel's pending callbacks. The stream must not be in any list. Its owner may free it
+ * in on_close. */
 static void channel_take_turn(struct stream *stream)
 {
     struct stream_channel *channel = &stream->uv.channel;
@@ -297,7 +301,7 @@ static void channel_take_turn(struct stream *stream)
         write->on_written(write, write->uv.channel.status);
     }
     if (!stream->open) {
-        channel_leave_list(stream); /* It was closed just now. */
+        channel_leave_list(stream); /* A callback above may have queued it again. */
         channel_drop_held(stream);
         stream->closing = false;
         conn->stream_count--;
@@ -364,7 +368,7 @@ int mux_conn_channel_write(struct stream *stream, struct stream_write *write, co
     return 0;
 }
 
-/* A write that owns its bytes. */
+/* A write that owns its data. */
 struct mux_conn_parcel {
     struct stream_write write;
     struct buffer bytes;
@@ -374,7 +378,7 @@ static void parcel_on_written(struct stream_write *write, int status)
 {
     struct mux_conn_parcel *parcel = write->context;
 
-    (void)status; /* Nobody asked. */
+    (void)status; /* stream_send does not report the result. */
     buffer_deinit(&parcel->bytes);
     free(parcel);
 }
@@ -395,7 +399,8 @@ int mux_conn_channel_send(struct stream *stream, struct buffer *bytes)
             *parcel = (struct mux_conn_parcel){
                 .write = {.on_written = parcel_on_written, .context = parcel}, .bytes = *bytes};
             *bytes = (struct buffer){0};
-            return mux_conn_channel_write(stream, &parcel->write, &rest, 1); /* Cannot fail now. */
+            /* This cannot fail, because the channel's state was checked above. */
+            return mux_conn_channel_write(stream, &parcel->write, &rest, 1);
         }
     }
     buffer_deinit(bytes);
@@ -445,7 +450,7 @@ void mux_conn_channel_close(struct stream *stream)
 
 static void mux_conn_maybe_free(struct mux_conn *conn);
 
-/* Ends the connection. `reason`: for the owner; NULL: it knows. */
+/* Closes the connection and passes `reason` to on_down. A NULL `reason` skips the callback. */
 static void mux_conn_fail(struct mux_conn *conn, const char *reason)
 {
     const struct mux_conn_handlers *handlers = conn->handlers;
@@ -475,7 +480,7 @@ static void mux_conn_on_written(struct stream_write *write, int status)
     mux_conn_set_due(conn);
 }
 
-/* Writes what has gathered, unless the last write is still under way. */
+/* Writes the buffered output, unless the previous write is still in progress. */
 static void mux_conn_flush(struct mux_conn *conn)
 {
     struct buffer *out = &conn->mux.out;
@@ -514,7 +519,7 @@ static void mux_conn_flush(struct mux_conn *conn)
     }
 }
 
-/* All that waits for the end of the loop's turn. */
+/* Does the connection's deferred work: channel callbacks, blocked writes and the flush. */
 static void mux_conn_take_turn(struct mux_conn *conn)
 {
     struct stream *stream;
@@ -535,7 +540,7 @@ static void mux_conn_take_turn(struct mux_conn *conn)
     } while (!TAILQ_EMPTY(&conn->turns) || (!conn->writing && !TAILQ_EMPTY(&conn->blocked)));
 }
 
-/* --- what the multiplexer tells --- */
+/* --- multiplexer callbacks --- */
 
 static struct mux_channel *mux_conn_on_open(void *context)
 {
@@ -552,7 +557,7 @@ static struct mux_channel *mux_conn_on_open(void *context)
         return NULL;
     }
     if (stream->uv.channel.shut || !STAILQ_EMPTY(&stream->uv.channel.writing)) {
-        channel_set_due(stream); /* Its first words can be sent now. */
+        channel_set_due(stream); /* Send what the owner wrote during on_channel. */
     }
     return &stream->uv.channel.mux;
 }
@@ -625,7 +630,8 @@ static uv_buf_t mux_conn_on_alloc(struct stream *stream)
     return uv_buf_init(mux_conn_input, sizeof(mux_conn_input));
 }
 
-/* Returns what follows the hello: nothing, as long as it is not complete. */
+/* Buffers and checks the peer's hello. Returns the bytes that follow it, or an empty slice if it is
+ * incomplete or refused. */
 static struct slice mux_conn_take_hello(struct mux_conn *conn, struct slice bytes)
 {
     buffer_append_slice(&conn->hello, bytes);
@@ -642,8 +648,8 @@ static struct slice mux_conn_take_hello(struct mux_conn *conn, struct slice byte
     } else if (rc > 0) {
         assert((size_t)rc <= conn->hello.size);
         mux_conn_set_state(conn, MUX_CONN_UP);
-        mux_ping(&conn->mux); /* So the other side knows that somebody serves it. */
-        /* The end of the hello lies within what has come now. */
+        mux_ping(&conn->mux); /* The ping tells the peer that its hello was accepted. */
+        /* The hello ends within `bytes`, so the leftover is a suffix of `bytes`. */
         const size_t left = conn->hello.size - (size_t)rc;
 
         buffer_deinit(&conn->hello);
@@ -675,13 +681,13 @@ static void mux_conn_on_read(struct stream *stream, ssize_t count)
         return;
     }
     if (!mux_feed(&conn->mux, bytes)) {
-        mux_conn_flush(conn); /* Says why. */
+        mux_conn_flush(conn); /* Send the go-away frame with the reason. */
         mux_conn_fail(conn, "the peer sent a malformed frame");
     }
     if (greeted && conn->handlers != NULL && !conn->mux.leaves) {
         conn->handlers->on_up(conn);
     }
-    mux_conn_set_due(conn); /* There may be answers to send. */
+    mux_conn_set_due(conn); /* There may be reply frames to send. */
 }
 
 static void mux_conn_on_connect(struct stream *stream, int status)
@@ -715,7 +721,7 @@ static const struct stream_handlers mux_conn_stream_handlers = {
     .on_close = mux_conn_on_close,
 };
 
-/* --- life --- */
+/* --- lifecycle --- */
 
 static void mux_conns_on_timer(uv_timer_t *timer);
 static void mux_conns_maybe_close(struct mux_conns *conns);
@@ -824,7 +830,8 @@ uint64_t mux_conn_unanswered_ms(const struct mux_conn *conn)
     return conn->asked_ms == 0 ? 0 : duration_since_ms(conn->asked_ms, uv_now(conn->owner->loop));
 }
 
-/* Not inline: compilers warn of pointers to memory that they know to be shorter than its type. */
+/* This is not inline, because compilers warn when they can see that an allocation is smaller than
+ * its type. */
 void *mux_conn_channel_owner(size_t offset)
 {
     return calloc(1, offset + STREAM_CHANNEL_BYTES);
@@ -869,10 +876,10 @@ void mux_conn_end(struct mux_conn *conn)
     mux_conn_fail(conn, NULL);
 }
 
-/* --- all trunks of an owner --- */
+/* --- groups of connections --- */
 
-/* Closes connections whose other side is silent. `late`: this process was stopped for a while, and
- * the answers may be waiting in its sockets. */
+/* Pings a silent peer and enforces the timeouts. `late` means that this process has been stalled.
+ * No timeout is enforced then, because replies may be waiting unread in the socket. */
 static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
 {
     const uint64_t silent_ms = conn->mux.channel_count > 0 ? MUX_CONN_SILENT_MS : MUX_CONN_IDLE_MS;
@@ -929,7 +936,8 @@ static void mux_conns_on_prepare(uv_prepare_t *prepare)
     struct mux_conn *conn;
 
     while ((conn = TAILQ_FIRST(&conns->due)) != NULL) {
-        mux_conn_take_turn(conn); /* What it causes to itself is done by then, too. */
+        /* This also does any work that it schedules for the same connection. */
+        mux_conn_take_turn(conn);
         TAILQ_REMOVE(&conns->due, conn, turn);
         assert(TAILQ_FIRST(&conns->due) != conn);
         conn->due = false;
@@ -944,7 +952,7 @@ void mux_conns_init(struct mux_conns *conns, uv_loop_t *loop)
     conns->loop = loop;
     LIST_INIT(&conns->all);
     TAILQ_INIT(&conns->due);
-    (void)uv_prepare_init(loop, &conns->prepare); /* Neither can fail. */
+    (void)uv_prepare_init(loop, &conns->prepare); /* Neither of these calls can fail. */
     (void)uv_timer_init(loop, &conns->timer);
     conns->prepare.data = conns;
     conns->timer.data = conns;

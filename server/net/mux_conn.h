@@ -1,15 +1,14 @@
 #ifndef SERVER_NET_MUX_CONN_H
 #define SERVER_NET_MUX_CONN_H
 
-/* A connection that carries many streams: mux.h over a socket. Each channel is a struct stream, and
- * is read, written and closed like one with a socket of its own.
+/* A multiplexed connection, which runs mux.h over a socket. Each channel is a struct stream that is
+ * read, written and closed like a stream with its own socket.
  *
- * What all channels send in one turn of the loop goes out together. A side that does not take what
- * it is sent holds up its own channel; a connection that does not, all its channels. The side that
- * opens channels asks now and then whether the other one is still there, and ends the connection
- * when it gets no answer.
+ * The output of all channels is written together once per event loop iteration. A slow reader
+ * blocks only its own channel, but a slow connection blocks all of them. The side that opens
+ * channels pings a silent peer, and closes the connection if there is no reply.
  *
- * Everything runs on the loop; no handler is called from inside a function of this header. */
+ * All code runs on the event loop thread. No function in this header calls a handler directly. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -19,29 +18,39 @@
 #include "server/net/stream.h"
 
 enum {
-    MUX_CONN_QUEUE_BYTES_MAX = 256 * 1024, /* of one connection, unsent: then its channels wait */
-    MUX_CONN_SHARE_BYTES = 64 * 1024, /* that a channel may send before others have their turn */
-    MUX_CONN_CONTROL_BYTES_MAX = 1024 * 1024, /* of answers to frames, unsent: then it is closed */
-    MUX_CONN_HELD_BYTES_MAX = 64 * 1024 * 1024, /* of one connection, for channels that are not
-                                                read; beyond it they are given up */
+    /* Maximum amount of unsent data per multiplexed connection. Beyond it, the channels must
+     * wait. */
+    MUX_CONN_QUEUE_BYTES_MAX = 256 * 1024,
+    /* Bytes that one channel may send before the other channels are served. */
+    MUX_CONN_SHARE_BYTES = 64 * 1024,
+    /* Maximum amount of unsent control frames, such as ping replies. Beyond it, the connection is
+     * closed. */
+    MUX_CONN_CONTROL_BYTES_MAX = 1024 * 1024,
+    /* Maximum amount of input that one connection buffers for channels that are not being read. A
+     * channel that would exceed it is reset. */
+    MUX_CONN_HELD_BYTES_MAX = 64 * 1024 * 1024,
+    /* Maximum size of the hello on a multiplexed connection. */
     MUX_CONN_HELLO_BYTES_MAX = 1024,
     MUX_CONN_TICK_MS = 1000,
-    MUX_CONN_SILENT_MS = 2000, /* without a byte while channels are open: the other side is asked */
-    MUX_CONN_IDLE_MS = 10000,  /* the same without channels */
-    MUX_CONN_ANSWER_MS = 4000, /* for any byte after that; else the connection is closed */
-    MUX_CONN_CONNECT_MS = 5000, /* to connect, or for the hello */
+    MUX_CONN_SILENT_MS = 2000, /* Silence after which the peer is pinged while channels are open. */
+    MUX_CONN_IDLE_MS = 10000, /* Silence after which the peer is pinged while no channel is open. */
+    /* The connection is closed if nothing arrives this long after a ping. */
+    MUX_CONN_ANSWER_MS = 4000,
+    MUX_CONN_CONNECT_MS = 5000, /* Timeout for connecting, and again for the hello. */
 };
 
 struct mux_conn;
 
-/* A part of its owner's memory: what all its trunks have in common. */
+/* The shared state of a group of multiplexed connections. The caller embeds it in its own
+ * memory. */
 struct mux_conns {
-    const struct trust *trust; /* the owner's, for mux_conn_connect (port.h); NULL: plain */
-    /* Private. */
+    /* Set by the caller for mux_conn_connect (see port.h). NULL means unencrypted. */
+    const struct trust *trust;
+    /* The remaining members are private. */
     uv_loop_t *loop;
-    uv_prepare_t prepare; /* active while there is something to do at the end of this turn */
+    uv_prepare_t prepare; /* Active while work is pending for this loop iteration. */
     uv_timer_t timer;
-    uint64_t tick_ms; /* when the timer was last due */
+    uint64_t tick_ms; /* When the timer last fired. */
     LIST_HEAD(, mux_conn) all;
     TAILQ_HEAD(, mux_conn) due;
     unsigned handles;
@@ -49,69 +58,87 @@ struct mux_conns {
     void (*on_closed)(struct mux_conns *conns);
 };
 
-/* None is called after on_down, nor after mux_conn_end. */
+/* Callbacks of a connection. None is called after on_down or mux_conn_end. */
 struct mux_conn_handlers {
-    /* Of mux_conn_connect: the other side has taken our hello, and channels can be opened. */
+    /* For mux_conn_connect: the peer has accepted the hello, and channels can be opened. */
     void (*on_up)(struct mux_conn *conn);
-    /* Of mux_conn_take: what came before the first frame. Returns how many bytes of it the hello
-     * has, 0 if more must come; or refuses it: minus the reason (enum mux_reason), which the other
-     * side is told. NULL: there is no hello. */
+    /* For mux_conn_take: parses the bytes that precede the first frame. Returns the size of the
+     * hello, 0 if more input is needed, or a negated enum mux_reason to refuse the peer with. NULL
+     * if the protocol has no hello. */
     int (*on_hello)(struct mux_conn *conn, struct slice bytes);
-    /* The other side opens a channel: taken by mux_conn_accept within the call, else it is refused.
-     * Its first bytes follow. */
+    /* The peer opens a channel. Call mux_conn_accept from this callback, or the channel is
+     * refused. */
     void (*on_channel)(struct mux_conn *conn);
-    /* The other side takes no new channels. */
+    /* The peer accepts no new channels. */
     void (*on_go_away)(struct mux_conn *conn, uint32_t reason);
-    /* The connection is gone or could not be made; its channels fail. The trunk needs no further
-     * call. */
+    /* The connection was lost or could not be established, and its channels fail. The connection
+     * frees itself. */
     void (*on_down)(struct mux_conn *conn, const char *reason);
 };
 
+/* Initializes an empty group, which must be closed with mux_conns_close. Cannot fail. */
 void mux_conns_init(struct mux_conns *conns, uv_loop_t *loop);
-/* Ends all trunks. Their channels fail, and are still to be closed: `on_closed` comes when all are,
- * and nothing refers to `trunks` any more. */
+/* Closes all connections of the group. Their channels fail, and must still be closed by their
+ * owners. `on_closed` is called after that, once `conns` may be freed. */
 void mux_conns_close(struct mux_conns *conns, void (*on_closed)(struct mux_conns *conns));
 
-/* Connects; `hello` is sent before the first frame. Handlers are borrowed for the trunk's life.
- * NULL: no memory. All other failures: on_down. */
+/* Connects to a server port and sends a copy of `hello` before the first frame. `handlers` is
+ * borrowed for the connection's lifetime. Returns NULL if memory runs out. All other failures are
+ * reported through on_down. */
 struct mux_conn *mux_conn_connect(struct mux_conns *conns, const struct sockaddr *address,
                                   struct slice hello, const struct mux_conn_handlers *handlers,
                                   void *context);
-/* Takes a connection that came in (port.h). NULL: no memory, or no descriptor; it is closed. */
+/* Takes over an incoming connection (see port.h) and closes `from`. `handlers` is borrowed for the
+ * connection's lifetime. If memory or file descriptors run out, drops the connection and returns
+ * NULL. */
 struct mux_conn *mux_conn_take(struct mux_conns *conns, struct stream *from,
                                const struct mux_conn_handlers *handlers, void *context);
+/* Returns the context that was passed to mux_conn_connect or mux_conn_take. */
 void *mux_conn_context(const struct mux_conn *conn);
-/* How many channels are open. */
+/* Returns the number of open channels. */
 size_t mux_conn_channel_count(const struct mux_conn *conn);
 /* Returns how many milliseconds ago the peer was pinged, if nothing has arrived since; else 0. */
 uint64_t mux_conn_unanswered_ms(const struct mux_conn *conn);
 
-/* Zeroed memory for an owner whose last member is a stream, at `offset`, that will always be a
- * channel: its end is left out (STREAM_CHANNEL_BYTES). NULL: no memory. */
+/* Allocates a zeroed struct whose last member, at `offset`, is a stream that is only ever used as a
+ * channel. Only STREAM_CHANNEL_BYTES of that stream are allocated. Release it with free. Returns
+ * NULL if memory runs out. */
 void *mux_conn_channel_owner(size_t offset);
-/* Opens a channel; `stream` may hold anything, and needs STREAM_CHANNEL_BYTES. It can be written to
- * and read from at once. When the other side gives it up, its error is UV_ECONNREFUSED if nobody
- * there has seen what was sent, else UV_ECONNRESET. False: the other side takes no more, and there
- * is nothing to close. */
+/* Opens a channel in `stream`, which may be uninitialized and needs STREAM_CHANNEL_BYTES. The
+ * channel can be read and written immediately. If the peer aborts it, the error is UV_ECONNREFUSED
+ * when the peer has not seen any of its data, and UV_ECONNRESET otherwise. Returns false if the
+ * connection cannot open another channel, and `stream` then needs no close. */
 bool mux_conn_open(struct mux_conn *conn, struct stream *stream,
                    const struct stream_handlers *handlers, void *context);
-/* In on_channel: takes the new channel, as mux_conn_open does. */
+/* Accepts the peer's new channel into `stream`, which is set up as by mux_conn_open. Call it only
+ * from on_channel. Cannot fail. */
 void mux_conn_accept(struct mux_conn *conn, struct stream *stream,
                      const struct stream_handlers *handlers, void *context);
-/* Takes no new channels from now on, and says so. */
+/* Refuses new channels from now on, and notifies the peer. Open channels continue. */
 void mux_conn_go_away(struct mux_conn *conn);
-/* Closes the connection; its channels fail, and are still to be closed by their owners. */
+/* Closes the connection without calling on_down, after which it frees itself. Its channels fail,
+ * and must still be closed by their owners. */
 void mux_conn_end(struct mux_conn *conn);
 
-/* --- for stream.c: what its functions do for a channel --- */
+/* --- for stream.c: the channel variants of its functions --- */
 
+/* Implements stream_read_start by scheduling the delivery of any buffered input, EOF or error. */
 void mux_conn_channel_read_start(struct stream *stream);
+/* Implements stream_try_write. Returns the number of bytes accepted, UV_EAGAIN, UV_EPIPE after a
+ * shutdown, or the channel's error. */
 int mux_conn_channel_try_write(struct stream *stream, const uv_buf_t *parts, unsigned count);
+/* Implements stream_write for up to STREAM_PARTS_MAX parts. Returns 0, UV_EPIPE after a shutdown,
+ * or the channel's error. */
 int mux_conn_channel_write(struct stream *stream, struct stream_write *write, const uv_buf_t *parts,
                            unsigned count);
+/* Implements stream_send, and takes ownership of `bytes` even on failure. Returns 0 or a libuv
+ * error code. */
 int mux_conn_channel_send(struct stream *stream, struct buffer *bytes);
+/* Returns the number of written bytes that have not yet been passed to the connection. */
 size_t mux_conn_channel_queue_bytes(const struct stream *stream);
+/* Implements stream_shutdown by half-closing the channel after its queued writes. */
 void mux_conn_channel_shutdown(struct stream *stream);
+/* Implements stream_close. Queued writes fail with UV_ECANCELED, and on_close is called later. */
 void mux_conn_channel_close(struct stream *stream);
 
 #endif

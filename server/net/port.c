@@ -1,3 +1,6 @@
+/* Accepts and authenticates connections on the server port, and dispatches them by their first
+ * byte. */
+
 #include "server/net/port.h"
 
 #include <assert.h>
@@ -16,44 +19,45 @@ static const struct trust anybody;
 
 enum { PORT_BACKLOG = 128, PORT_BUCKETS = 64 };
 
-/* An address that has connections. */
+/* A client address with at least one open connection. */
 struct port_client {
-    struct stream_lease lease; /* one for all: it counts */
+    struct stream_lease lease; /* Shared by all connections from this address. */
     LIST_ENTRY(port_client) entry;
     struct port *port;
-    unsigned char address[16]; /* an IPv4 address has the first four bytes */
+    unsigned char address[16]; /* An IPv4 address occupies the first four bytes. */
     uint32_t count;
-    bool refused; /* that it had too many was logged */
+    bool refused; /* Exceeding the limit has already been logged. */
 };
 
-/* A connection that has not said anything. */
+/* A connection that has not sent its protocol byte yet. */
 struct port_guest {
     TAILQ_ENTRY(port_guest) entry;
     struct port *port;
     struct stream stream;
     uint64_t since_ms;
-    bool waits;                     /* in port->silent */
-    bool keyed;                     /* it has the gossip key */
-    size_t size;                    /* of `said` */
-    char said[1 + TLS_PROOF_BYTES]; /* a first byte, and a proof if that is its mark */
+    bool waits;  /* The guest is in port->silent. */
+    bool keyed;  /* The peer has proved that it has the gossip key. */
+    size_t size; /* Number of bytes in `said`. */
+    /* The first byte, followed by a proof if it is PORT_BYTE_KEY. */
+    char said[1 + TLS_PROOF_BYTES];
 };
 
 struct port {
     uv_loop_t *loop;
     struct stream_listener listener;
-    uv_timer_t timer; /* of the first in `silent` */
+    uv_timer_t timer; /* Timeout of the oldest guest in `silent`. */
     TAILQ_HEAD(, port_guest) silent;
     size_t silent_count;
     LIST_HEAD(, port_client) clients[PORT_BUCKETS];
     uint32_t per_address_max;
     const struct trust *trust;
-    struct rate_bucket refusals; /* that are logged */
+    struct rate_bucket refusals; /* Limits the rate at which refusals are logged. */
     struct {
-        port_take take; /* NULL: nobody's */
+        port_take take; /* NULL if the protocol is not served. */
         void *context;
-    } protocols[UINT8_MAX + 1]; /* by first byte */
+    } protocols[UINT8_MAX + 1]; /* Indexed by protocol byte. */
     bool freed;
-    size_t references; /* handles, guests and clients */
+    size_t references; /* One for each handle, guest and client. */
 };
 
 static void port_release(struct port *port)
@@ -81,7 +85,8 @@ static void port_log_refusal(struct port *port, const struct stream *stream, con
 
 /* --- addresses --- */
 
-/* Connections last for months: a reload that demands certificates ends those without. */
+/* Returns false for a connection without a certificate once a reload has enabled verify_incoming.
+ * Such a connection could otherwise stay open for months. */
 static bool client_holds(const struct stream_lease *lease, const struct stream *stream)
 {
     const struct port_client *client = (const struct port_client *)(const void *)lease;
@@ -101,7 +106,7 @@ static void client_on_end(struct stream_lease *lease)
     }
 }
 
-/* Counts one more connection from there. NULL: no memory. */
+/* Counts one more connection from this address. Returns NULL if memory runs out. */
 static struct port_client *port_count(struct port *port, const struct sockaddr_storage *from)
 {
     unsigned char address[16] = {0};
@@ -132,14 +137,14 @@ static struct port_client *port_count(struct port *port, const struct sockaddr_s
     return client;
 }
 
-/* False: the connection's address is not allowed, or has too many. */
+/* Returns false if the connection's address is not allowed or has too many connections. */
 static bool port_admit(struct port *port, struct stream *stream)
 {
     struct sockaddr_storage from;
     char ip[INET6_ADDRSTRLEN] = "";
 
     if (stream_peer(stream, &from) != 0) {
-        return false; /* It has gone. */
+        return false; /* The peer has already disconnected. */
     }
     if (!cidr_list_admits(&port->trust->allowed, &from)) {
         port_log_refusal(port, stream, "the address is not in rpc_allowed_cidrs");
@@ -194,7 +199,7 @@ static uv_buf_t guest_on_alloc(struct stream *stream)
 {
     struct port_guest *guest = stream->context;
 
-    /* The rest is for who takes the connection. */
+    /* Read no more than needed. The remaining input belongs to the protocol's handler. */
     return uv_buf_init(guest->said + guest->size,
                        guest->size == 0 ? 1 : (unsigned)(sizeof(guest->said) - guest->size));
 }
@@ -241,7 +246,7 @@ static void guest_secure(struct port_guest *guest, bool by_key)
     }
 }
 
-/* Why the guest may not speak this protocol; NULL: it may. */
+/* Returns the reason why the guest may not use this protocol, or NULL if it may. */
 static const char *guest_objection(const struct port_guest *guest, uint8_t protocol)
 {
     const struct trust *trust = guest->port->trust;
@@ -283,7 +288,7 @@ static void guest_hand_over(struct port_guest *guest, uint8_t protocol)
     if (port->protocols[protocol].take != NULL) {
         port->protocols[protocol].take(port->protocols[protocol].context, &guest->stream);
     }
-    guest_end(guest); /* No effect on a stream that was taken. */
+    guest_end(guest); /* This does not affect a connection that was taken over. */
 }
 
 static void guest_on_read(struct stream *stream, ssize_t count)
@@ -337,7 +342,7 @@ static void port_on_connection(struct stream_listener *listener, int status)
     if (status < 0) {
         log_write(LOG_WARN, LOG_MODULE, "cannot accept a connection on the server port: %s",
                   uv_strerror(status));
-        return; /* libuv accepts again with the next connection. */
+        return; /* libuv keeps accepting later connections. */
     }
     struct port_guest *guest = calloc(1, sizeof(*guest));
 
@@ -363,7 +368,7 @@ static void port_on_connection(struct stream_listener *listener, int status)
     }
 }
 
-/* --- life --- */
+/* --- lifecycle --- */
 
 static void port_on_listener_closed(struct stream_listener *listener)
 {
@@ -393,7 +398,7 @@ int port_new(uv_loop_t *loop, const char *ip, uint16_t number, struct port **out
     port->per_address_max = PORT_PER_ADDRESS;
     port->references = 2;
     TAILQ_INIT(&port->silent);
-    (void)uv_timer_init(loop, &port->timer); /* Never fails. */
+    (void)uv_timer_init(loop, &port->timer); /* Cannot fail. */
     port->timer.data = port;
     port->listener.on_connection = port_on_connection;
     port->listener.on_close = port_on_listener_closed;
@@ -444,7 +449,7 @@ void port_free(struct port *port)
     uv_close((uv_handle_t *)&port->timer, port_on_timer_closed);
 }
 
-/* --- calling --- */
+/* --- outgoing connections --- */
 
 int port_connect(const struct trust *trust, struct stream *stream, uv_loop_t *loop,
                  const struct sockaddr *address, const struct stream_handlers *handlers,

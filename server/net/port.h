@@ -1,9 +1,9 @@
 #ifndef SERVER_NET_PORT_H
 #define SERVER_NET_PORT_H
 
-/* The server port: one listener for all protocols between servers and agents. The first byte of a
- * connection says which one it speaks, as on Consul's port; who serves a protocol gets the
- * connection from there on. Everything runs on the loop. */
+/* The server port, a single listener for all protocols between servers and agents. As in Consul,
+ * the first byte of a connection selects the protocol. The connection is then passed to the handler
+ * that is registered for that byte. All code runs on the event loop thread. */
 
 #include <stdint.h>
 #include <uv.h>
@@ -14,63 +14,74 @@
 #include "server/net/tls.h"
 
 enum {
-    PORT_SILENT_MS = 5000,  /* for the first byte, TLS included */
-    PORT_SILENT_MAX = 128,  /* connections that wait for theirs; another one ends the oldest */
-    PORT_PER_ADDRESS = 100, /* connections from one address, if the configuration does not say it
-                               (limits.rpc_max_conns_per_client) */
+    PORT_SILENT_MS = 5000, /* Timeout for the protocol byte, including any TLS handshake. */
+    /* Maximum number of connections that have not yet sent their protocol byte. Another one closes
+     * the oldest. */
+    PORT_SILENT_MAX = 128,
+    PORT_PER_ADDRESS = 100, /* Default for limits.rpc_max_conns_per_client. */
 };
 
-/* First bytes; Consul's are 0 to 8. */
+/* The protocol bytes. Consul uses the values 0 to 8. */
 enum {
-    PORT_BYTE_TLS = 3,      /* Consul's: TLS follows, and in it another first byte */
-    PORT_BYTE_CALLS = 0,    /* Consul's RPC (server/rpc), */
-    PORT_BYTE_YAMUX = 4,    /* the same on channels, */
-    PORT_BYTE_SNAPSHOT = 5, /* and its way of saving and restoring */
-    PORT_BYTE_KEY = 'K',    /* the same by the gossip key; within TLS: tls_prove's mark */
-    PORT_BYTE_LINK = 'P',   /* link.h: between servers */
-    PORT_BYTE_AGENT = 'A',  /* mux_conn.h: a client agent's requests */
+    PORT_BYTE_TLS = 3,      /* Consul's TLS. Another protocol byte follows inside TLS. */
+    PORT_BYTE_CALLS = 0,    /* Consul's RPC (server/rpc). */
+    PORT_BYTE_YAMUX = 4,    /* Consul's RPC over yamux. */
+    PORT_BYTE_SNAPSHOT = 5, /* Consul's snapshot save and restore. */
+    /* TLS that is authenticated with the gossip key. Inside TLS, this byte introduces a proof from
+     * tls_prove. */
+    PORT_BYTE_KEY = 'K',
+    PORT_BYTE_LINK = 'P',  /* A link between servers (link.h). */
+    PORT_BYTE_AGENT = 'A', /* The requests of a client agent (mux_conn.h). */
 };
 
-/* How agents know each other on this port. It may change between two turns of the loop. */
+/* The settings with which agents authenticate each other on the server port. They may change
+ * between event loop iterations. */
 struct trust {
-    struct tls_context *certified; /* NULL: there is no certificate, and no authority */
-    bool verify_incoming;          /* callers need a certificate */
-    bool verify_outgoing;          /* we call in TLS */
-    bool verify_server_hostname;   /* servers need one for server_name */
-    char server_name[512];         /* "server.dc1.consul" */
-    struct tls_context *keyed;     /* for tls_keyed_new; NULL: gossip has no key */
+    struct tls_context *certified; /* NULL if no certificate and no CA is configured. */
+    bool verify_incoming;          /* Incoming connections need a certificate. */
+    bool verify_outgoing;          /* Outgoing connections use TLS with certificates. */
+    bool verify_server_hostname;   /* A server's certificate must be valid for server_name. */
+    char server_name[512];         /* For example "server.dc1.consul". */
+    struct tls_context *keyed;     /* Context for tls_keyed_new, or NULL without a gossip key. */
     struct tls_keys keys;
-    bool key_incoming;        /* callers need the key, unless they need a certificate */
-    bool key_outgoing;        /* we call with it */
-    struct cidr_list allowed; /* where callers may come from */
-    struct cidr_list keyless; /* from where Consul's protocols need no key */
+    /* Incoming connections need the gossip key, unless verify_incoming is set. */
+    bool key_incoming;
+    bool key_outgoing;        /* Outgoing connections authenticate with the gossip key. */
+    struct cidr_list allowed; /* Networks that may connect. */
+    struct cidr_list keyless; /* Networks that may use Consul's protocols without the gossip key. */
     /* Outgoing connections leave from this address (bind_addr); see stream_connect_from. */
     struct sockaddr_storage source;
 };
 
-/* As stream_connect, to a server port: on_connect comes when the server is known as `trust`
- * (borrowed) demands, and the protocol's first byte is due. NULL: plain. */
+/* Like stream_connect, for a server port. on_connect is called once the server has been
+ * authenticated as `trust` requires, and the caller then sends its protocol byte. `trust` is
+ * borrowed, and NULL means no encryption. Returns 0 or a libuv error code; stream_close is required
+ * either way. */
 int port_connect(const struct trust *trust, struct stream *stream, uv_loop_t *loop,
                  const struct sockaddr *address, const struct stream_handlers *handlers,
                  void *context);
 
 struct port;
 
-/* Takes the connection over with stream_take, within the call; else it is closed. `stream` has read
- * nothing but the first byte. */
+/* Receives a connection whose protocol byte, and nothing more, has been read. The callback must
+ * take it over with stream_take before it returns, or the connection is closed. */
 typedef void (*port_take)(void *context, struct stream *stream);
 
-/* Listens. An error names address and port. */
+/* Starts listening. Returns 0 and stores the port in `*out`, to be freed with port_free. On
+ * failure, returns a libuv error code and fills `err`. */
 int port_new(uv_loop_t *loop, const char *ip, uint16_t port, struct port **out, struct errmsg *err);
-/* Connections that begin with this byte go to `take` from now on; NULL: to nobody. */
+/* Registers `take` for connections that start with `first_byte`. If `take` is NULL, such
+ * connections are closed. */
 void port_serve(struct port *port, uint8_t first_byte, port_take take, void *context);
-/* Who is let in from now on; before, anybody is. Borrowed until the loop has ended. */
+/* Sets the authentication requirements for incoming connections. Before this call, or with NULL,
+ * everyone is admitted. `trust` is borrowed until the loop has ended. */
 void port_guard(struct port *port, const struct trust *trust);
-/* How many connections one address may have; 0: any number. */
+/* Sets the maximum number of connections per client address. 0 means no limit. */
 void port_limit(struct port *port, uint32_t per_address_max);
-/* The number of the port: tests listen on port 0. */
+/* Returns the bound port number. Tests need it because they listen on port 0. */
 uint16_t port_number(const struct port *port);
-/* Nobody is served any more; connections that were taken over go on. NULL is accepted. */
+/* Stops listening and closes the connections that have not been taken over. The others continue,
+ * and the memory is released after the last one has closed. Accepts NULL. */
 void port_free(struct port *port);
 
 #endif

@@ -1,3 +1,5 @@
+/* Implements both ends of the Unix socket that requests a configuration reload. */
+
 #include "server/net/reload_socket.h"
 
 #include <stdio.h>
@@ -41,7 +43,7 @@ static void reload_socket_on_request(uv_poll_t *poll, int status, int events)
     const bool done = server->reload(server->context, &err) == 0;
 
     (void)snprintf(text, sizeof(text), "%c%s", done ? RELOAD_DONE : RELOAD_FAILED, err.text);
-    /* The client may have given up. The log has the result as well. */
+    /* Errors are ignored, because the client may have timed out and the result is also logged. */
     (void)sendto(server->fd, text, strlen(text), MSG_DONTWAIT, (struct sockaddr *)&client, size);
 }
 

@@ -11,7 +11,8 @@
 #include "kv/util/errmsg.h"
 
 struct reload_socket {
-    /* Set by the caller. Returns 0, or nonzero with `err`. */
+    /* The caller sets this callback, which performs the reload. It returns 0, or nonzero with
+     * `err`. */
     int (*reload)(void *context, struct errmsg *err);
     void *context;
     uv_poll_t poll;
@@ -24,7 +25,8 @@ struct reload_socket {
 int reload_socket_open(struct reload_socket *server, uv_loop_t *loop, const char *path,
                        struct errmsg *err);
 
-/* Does nothing if `server` is not open. Its memory must stay valid until the loop has run again. */
+/* Closes the socket, or does nothing if `server` is not open. The memory of `server` must stay
+ * valid until the loop has run again. */
 void reload_socket_close(struct reload_socket *server);
 
 /* Requests a reload at `path` and blocks until it is done, for a minute at most. Returns 0, or -1

@@ -1,3 +1,6 @@
+/* Implements streams and listeners on libuv sockets, with optional TLS. Calls for channels are
+ * passed to mux_conn.c. */
+
 #include "server/net/stream.h"
 
 #include <assert.h>
@@ -14,15 +17,15 @@
 #include "server/net/tls.h"
 
 enum {
-    STREAM_CIPHER_BYTES = 64 * 1024, /* read at once, in TLS; */
-    STREAM_PLAIN_BYTES = 64 * 1024,  /* and encrypted at once by stream_try_write */
+    STREAM_CIPHER_BYTES = 64 * 1024, /* Size of one socket read with TLS. */
+    STREAM_PLAIN_BYTES = 64 * 1024,  /* Most plaintext that one stream_try_write encrypts. */
 };
 
-/* A write that owns its bytes. */
+/* A write that owns its data. */
 struct stream_parcel {
     uv_write_t uv;
     struct buffer bytes;
-    struct stream_write *write; /* whose these are, encrypted; NULL: nobody's */
+    struct stream_write *write; /* The caller's write that was encrypted into `bytes`, or NULL. */
 };
 
 static struct stream *stream_of(void *data)
@@ -42,7 +45,7 @@ int stream_address(const char *ip, uint16_t port, struct sockaddr_storage *out)
                : UV_EINVAL;
 }
 
-/* --- life --- */
+/* --- lifecycle --- */
 
 static void stream_open(struct stream *stream, uv_loop_t *loop, int family,
                         const struct stream_handlers *handlers, void *context)
@@ -52,10 +55,11 @@ static void stream_open(struct stream *stream, uv_loop_t *loop, int family,
     memset(stream, 0, sizeof(*stream));
     rc = family == AF_UNIX ? uv_pipe_init(loop, &stream->uv.pipe, 0)
                            : uv_tcp_init(loop, &stream->uv.tcp);
-    assert(rc == 0); /* Without an address it opens nothing. */
+    assert(rc == 0); /* This cannot fail, because no socket is created yet. */
     (void)rc;
     if (family != AF_UNIX) {
-        (void)uv_tcp_nodelay(&stream->uv.tcp, 1); /* An optimisation: it may fail. */
+        /* This is only an optimization, so failure is ignored. */
+        (void)uv_tcp_nodelay(&stream->uv.tcp, 1);
     }
     stream->uv.handle.data = stream;
     stream->handlers = handlers;
@@ -225,7 +229,7 @@ static void parcel_on_written(uv_write_t *uv, int status)
     }
 }
 
-/* Queues the bytes from `at`, and takes them. */
+/* Queues `bytes` from offset `at`, and takes ownership of the buffer. */
 static int stream_queue(struct stream *stream, struct buffer *bytes, size_t at,
                         struct stream_write *write)
 {
@@ -247,7 +251,7 @@ static int stream_queue(struct stream *stream, struct buffer *bytes, size_t at,
     return rc;
 }
 
-/* Writes the bytes as they are, and takes them. */
+/* Writes `bytes` directly to the socket, bypassing TLS, and takes ownership of the buffer. */
 static int stream_put(struct stream *stream, struct buffer *bytes)
 {
     const uv_buf_t all = uv_buf_init(bytes->data, (unsigned)bytes->size);
@@ -262,7 +266,8 @@ static int stream_put(struct stream *stream, struct buffer *bytes)
     return rc < 0 ? rc : 0;
 }
 
-/* Appends what the parts are in TLS, up to `max` bytes of them, and returns how many these are. */
+/* Encrypts up to `max` bytes of the parts and appends the result to `cipher`. Returns the number of
+ * plaintext bytes consumed, or an error. */
 static int stream_encrypt(struct stream *stream, const uv_buf_t *parts, unsigned count, size_t max,
                           struct buffer *cipher)
 {
@@ -304,7 +309,7 @@ int stream_try_write(struct stream *stream, const uv_buf_t *parts, unsigned coun
     }
     const int taken = stream_encrypt(stream, parts, count, STREAM_PLAIN_BYTES, &cipher);
 
-    rc = stream_put(stream, &cipher); /* Or the alert that says why not. */
+    rc = stream_put(stream, &cipher); /* `cipher` is empty if encryption failed. */
     return taken < 0 || rc == 0 ? taken : rc;
 }
 
@@ -368,7 +373,7 @@ size_t stream_queue_bytes(const struct stream *stream)
 
 static void stream_on_shutdown(uv_shutdown_t *request, int status)
 {
-    (void)status; /* It fails when the other side is gone: reading tells. */
+    (void)status; /* A failure means that the peer is gone, which the next read reports. */
     free(request);
 }
 
@@ -388,7 +393,7 @@ int stream_shutdown(struct stream *stream)
     if (stream->secure) {
         tls_end(stream->tls);
         tls_take_output(stream->tls, &cipher);
-        (void)stream_put(stream, &cipher); /* What follows fails as well. */
+        (void)stream_put(stream, &cipher); /* If this fails, so does the shutdown below. */
     }
     if (stream_queue_bytes(stream) == 0) {
         return shutdown(stream_descriptor(stream), SHUT_WR) == 0 ? 0 : -errno;
@@ -403,7 +408,8 @@ int stream_shutdown(struct stream *stream)
 
 /* --- reading --- */
 
-/* One for all: each is emptied before the next stream reads, on the same thread. */
+/* All TLS streams share this read buffer. That is safe because each read is processed before the
+ * next one, on the same thread. */
 static char stream_cipher[STREAM_CIPHER_BYTES];
 
 static void stream_on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *out)
@@ -415,7 +421,7 @@ static void stream_on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *out
                                : uv_buf_init(stream_cipher, sizeof(stream_cipher));
 }
 
-/* Hands over what TLS holds until the owner wants no more. */
+/* Delivers decrypted input until none is left or the owner stops reading. */
 static void stream_pump(struct stream *stream)
 {
     struct buffer cipher = {0};
@@ -426,13 +432,13 @@ static void stream_pump(struct stream *stream)
 
         count = room.len == 0 ? UV_ENOBUFS : tls_read(stream->tls, room.base, room.len);
         if (count < 0 && count != UV_EAGAIN) {
-            stream_read_stop(stream); /* As libuv does it. */
+            stream_read_stop(stream); /* Stop reading after EOF or an error, as libuv does. */
         }
         stream->handlers->on_read(stream, count == UV_EAGAIN ? 0 : count);
     }
     if (stream->open) {
         tls_take_output(stream->tls, &cipher);
-        (void)stream_put(stream, &cipher); /* A failed write shows in the next read. */
+        (void)stream_put(stream, &cipher); /* The next read reports a failed write. */
     }
 }
 
@@ -441,14 +447,14 @@ static void stream_shake_hands(struct stream *stream, int status)
     struct buffer cipher = {0};
     int rc = status == 0 ? tls_shake_hands(stream->tls) : status;
 
-    tls_take_output(stream->tls, &cipher); /* An alert, too. */
+    tls_take_output(stream->tls, &cipher); /* After a failure, this is the alert. */
     status = stream_put(stream, &cipher);
     rc = rc == 0 || rc == UV_EAGAIN ? (status == 0 ? rc : status) : rc;
     if (rc == UV_EAGAIN) {
         return;
     }
     stream->secure = rc == 0;
-    (void)uv_read_stop(&stream->uv.stream); /* Never fails. */
+    (void)uv_read_stop(&stream->uv.stream); /* Cannot fail. */
     (stream->announcement != 0 ? stream->handlers->on_connect : stream->handlers->on_secure)(stream,
                                                                                              rc);
 }
@@ -493,7 +499,8 @@ int stream_read_start(struct stream *stream)
     const int rc = uv_read_start(&stream->uv.stream, stream_on_alloc, stream_on_read);
 
     if (rc == 0 && stream->tls != NULL && tls_holds_input(stream->tls)) {
-        /* That came before, and nothing need follow. An empty write calls back in a later turn. */
+        /* TLS has buffered input, and the socket may never become readable again. Queue an empty
+         * write, whose callback delivers that input from the event loop. */
         return stream_queue(stream, &nothing, 0, NULL);
     }
     return rc;
@@ -503,7 +510,7 @@ void stream_read_stop(struct stream *stream)
 {
     stream->reading = false;
     if (stream->open && stream->mux_conn == NULL) {
-        (void)uv_read_stop(&stream->uv.stream); /* Never fails. */
+        (void)uv_read_stop(&stream->uv.stream); /* Cannot fail. */
     }
 }
 
@@ -515,7 +522,8 @@ int stream_secure(struct stream *stream, struct tls *tls)
     assert(stream->tls == NULL || stream->announcement != 0);
     assert(!stream->reading);
     stream->tls = tls;
-    int rc = tls_shake_hands(tls); /* A client begins; a server only waits. */
+    /* A client produces its first message here, and a server just waits. */
+    int rc = tls_shake_hands(tls);
 
     assert(rc != 0);
     if (stream->announcement != 0) {
@@ -529,7 +537,7 @@ int stream_secure(struct stream *stream, struct tls *tls)
     return rc != 0 ? rc : uv_read_start(&stream->uv.stream, stream_on_alloc, stream_on_read);
 }
 
-/* --- the other side --- */
+/* --- the peer --- */
 
 const char *stream_strerror(const struct stream *stream, int code)
 {
@@ -567,7 +575,7 @@ void stream_watch_peer(struct stream *stream, unsigned unacknowledged_ms, unsign
 {
     const int fd = stream_descriptor(stream);
 
-    /* As far as the system can: without it a dead peer is only noticed later. */
+    /* Errors are ignored. Without these options, a dead peer is only detected later. */
     (void)setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &unacknowledged_ms,
                      sizeof(unacknowledged_ms));
     (void)uv_tcp_keepalive(&stream->uv.tcp, 1, keepalive_s);
@@ -614,7 +622,7 @@ static void listener_init(struct stream_listener *listener, uv_loop_t *loop)
 {
     const int rc = uv_tcp_init(loop, &listener->uv);
 
-    assert(rc == 0); /* Without an address it opens nothing. */
+    assert(rc == 0); /* This cannot fail, because no socket is created yet. */
     (void)rc;
     listener->uv.data = listener;
     listener->closed = false;
@@ -635,7 +643,7 @@ int stream_listen_on(struct stream_listener *listener, uv_loop_t *loop, int fd, 
     const int rc = uv_tcp_open(&listener->uv, fd);
 
     if (rc != 0) {
-        (void)close(fd); /* Nothing was written to it. */
+        (void)close(fd); /* Nothing was written, so errors do not matter. */
         return rc;
     }
     return uv_listen((uv_stream_t *)&listener->uv, backlog, listener_on_connection);
@@ -656,7 +664,7 @@ int stream_take(struct stream *stream, struct stream *from, const struct stream_
     assert(fd >= 0);
     assert(!from->reading);
     stream_open(stream, from->uv.handle.loop, AF_UNSPEC, handlers, context);
-    /* libuv's handles cannot be moved, but their sockets can have a second name. */
+    /* libuv handles cannot be moved, so duplicate the descriptor instead. */
     const int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
     int rc = copy < 0 ? -errno : uv_tcp_open(&stream->uv.tcp, copy);
 
@@ -679,11 +687,11 @@ void stream_refuse(struct stream_listener *listener)
 {
     listener->spare_again = listener->spare_closing;
     if (listener->spare_closing) {
-        return; /* As soon as it is closed. */
+        return; /* listener_on_spare_closed calls this function again. */
     }
     const int rc = uv_tcp_init(listener->uv.loop, &listener->spare);
 
-    assert(rc == 0); /* Without an address it opens nothing. */
+    assert(rc == 0); /* This cannot fail, because no socket is created yet. */
     (void)rc;
     listener->spare.data = listener;
     listener->spare_closing = true;
@@ -706,6 +714,6 @@ uint16_t stream_listener_port(const struct stream_listener *listener)
     if (uv_tcp_getsockname(&listener->uv, (struct sockaddr *)&address, &size) != 0) {
         return 0;
     }
-    /* The port is at the same place for both families. */
+    /* The port is at the same offset in both IP families. */
     return ntohs(((struct sockaddr_in *)&address)->sin_port);
 }

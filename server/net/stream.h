@@ -1,15 +1,15 @@
 #ifndef SERVER_NET_STREAM_H
 #define SERVER_NET_STREAM_H
 
-/* A connection, as all protocols of the server see it: bytes in order, over TCP or a Unix socket,
- * in TLS or plain; or a channel, one of many on one connection (mux_conn.h). TLS is a layer inside
- * of the stream: its owner makes it secure with one call, and reads and writes as before.
+/* A stream is the ordered byte connection that all of the server's protocols use. It runs over TCP
+ * or a Unix socket, with or without TLS, or over one channel of a multiplexed connection
+ * (mux_conn.h). The owner enables TLS with one call, and then reads and writes as before.
  *
- * A stream is a part of its owner's memory, which must live until on_close. All functions: loop
- * thread only; negative results are libuv's codes.
+ * The owner embeds the stream in its own memory, which must stay valid until on_close. Call all
+ * functions on the event loop thread. Negative results are libuv error codes.
  *
- * A stream of zeros has no socket: it takes all that is written to it, which goes nowhere, and
- * reads nothing. So a protocol runs without a network, for tests and fuzzing. */
+ * A zeroed stream has no socket. It discards everything that is written and never receives data, so
+ * tests and fuzzers can run a protocol without a network. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -20,79 +20,81 @@
 #include "kv/util/buffer.h"
 #include "server/net/mux.h"
 
-enum { STREAM_PARTS_MAX = 4 }; /* of one write to a channel */
+enum { STREAM_PARTS_MAX = 4 }; /* Maximum number of buffers in one write to a channel. */
 
 struct stream;
 struct tls;
 struct mux_conn;
 
-/* None is called from inside a function of this header; each may close the stream. After an error
- * the stream is still to be closed. */
+/* Callbacks of a stream. No function in this header calls them directly, and each of them may close
+ * the stream. The owner must still close the stream after an error. */
 struct stream_handlers {
-    /* Of stream_connect: 0, or why there is no connection. NULL for streams that are accepted. */
+    /* Reports the result of stream_connect, 0 or an error. Accepted streams can leave it NULL. */
     void (*on_connect)(struct stream *stream, int status);
-    /* Of stream_secure: 0, or why there is no trust. NULL where it is not called. */
+    /* Reports the result of stream_secure, 0 or an error. May be NULL if that is never called. */
     void (*on_secure)(struct stream *stream, int status);
-    /* Where the next bytes go. Of size 0 without memory: on_read has UV_ENOBUFS. */
+    /* Returns the buffer for the next read. If it is empty, on_read receives UV_ENOBUFS. */
     uv_buf_t (*on_alloc)(struct stream *stream);
-    /* `count` bytes are there, sometimes none; UV_EOF: the other side sends no more; other negative
-     * ones: why it is broken. */
+    /* Reports that `count` bytes, possibly zero, have been read into that buffer. UV_EOF means that
+     * the peer has finished sending, and other negative values are errors. */
     void (*on_read)(struct stream *stream, ssize_t count);
-    /* Of stream_close: nothing refers to the stream any more. */
+    /* stream_close has completed, and the stream's memory may be freed. */
     void (*on_close)(struct stream *stream);
 };
 
-/* A write on its way: a part of its owner's memory, which must live until on_written. */
+/* A write in progress. The caller embeds it in its own memory, which must stay valid until
+ * on_written. */
 struct stream_write {
-    /* Private. */
+    /* This union is private. */
     union {
         uv_write_t socket;
         struct {
             STAILQ_ENTRY(stream_write) next;
-            uv_buf_t parts[STREAM_PARTS_MAX]; /* what of them is not sent yet */
+            uv_buf_t parts[STREAM_PARTS_MAX]; /* The data that is still unsent. */
             unsigned count;
             int status;
         } channel;
     } uv;
     void (*on_written)(struct stream_write *write, int status);
-    void *context; /* the owner's */
+    void *context; /* For the caller's use. */
 };
 
-/* What a channel has in place of a socket: mux_conn.c's alone. */
+/* The state that a channel has in place of a socket. Private to mux_conn.c. */
 struct stream_channel {
     struct mux_channel mux;
-    TAILQ_ENTRY(stream) turn;                     /* in one of the trunk's lists */
-    STAILQ_HEAD(, stream_write) written, writing; /* sent, but not yet told; and under way */
-    struct buffer *held;                          /* came while nobody read; NULL: nothing */
-    short error;                                  /* why it is broken; 0: it is not */
-    bool due;                                     /* in the list of those to be called back */
-    bool blocked;                                 /* in the list of those that wait for room */
-    bool ended;                                   /* UV_EOF is to come, or was told */
-    bool told;                                    /* on_read had UV_EOF or the error */
-    bool shut;                                    /* nothing more is to be written */
+    TAILQ_ENTRY(stream) turn; /* Entry in the connection's `turns` or `blocked` list. */
+    /* Finished writes that await on_written, and writes in progress. */
+    STAILQ_HEAD(, stream_write) written, writing;
+    struct buffer *held; /* Input that arrived while reading was stopped, or NULL. */
+    short error;         /* The libuv error that broke the channel, or 0. */
+    bool due;            /* The channel is in the `turns` list, with pending callbacks. */
+    bool blocked;        /* The channel is in the `blocked` list, waiting for buffer space. */
+    bool ended;          /* The peer has finished sending. */
+    bool told;           /* UV_EOF or the error has been passed to on_read. */
+    bool shut;           /* stream_shutdown has been called. */
 };
 
-/* Somebody counts the connection, until it is closed. */
+/* Lets the server port track a connection until it closes, even after stream_take has moved it. */
 struct stream_lease {
     void (*on_end)(struct stream_lease *lease);
-    /* Whether what has come may still be read; else on_read has UV_EACCES. */
+    /* Returns true if the connection is still authorized. If not, on_read receives UV_EACCES. */
     bool (*holds)(const struct stream_lease *lease, const struct stream *stream);
 };
 
 struct stream {
-    /* Private but for `host`. */
+    /* All members except `context` are private. */
     const struct stream_handlers *handlers;
-    void *context; /* the owner's */
+    void *context; /* For the owner's use. */
     struct tls *tls;
-    struct stream_lease *lease; /* NULL: nobody counts */
-    struct mux_conn *mux_conn;  /* the connection that a channel is on; NULL: a socket */
-    bool open;                  /* has a socket, and is not being closed */
-    bool closing;               /* on_close is to come */
-    bool secure;                /* the TLS handshake is over */
-    uint8_t announcement;       /* of stream_announce; 0: none */
-    bool admitted;              /* by the lease's owner, who is asked again with each read */
-    bool reading;               /* between stream_read_start and _stop */
-    /* Last, because of STREAM_CHANNEL_BYTES. */
+    struct stream_lease *lease; /* NULL if the connection is not tracked. */
+    struct mux_conn *mux_conn; /* The connection that carries this channel, or NULL for a socket. */
+    bool open;                 /* The stream has a socket or channel and is not being closed. */
+    bool closing;              /* on_close is pending. */
+    bool secure;               /* The TLS handshake has completed. */
+    uint8_t announcement;      /* The byte from stream_announce, or 0. */
+    bool admitted; /* The port has admitted the stream, so lease->holds is checked on each read. */
+    bool reading;  /* True between stream_read_start and stream_read_stop. */
+    /* Must be last, because a channel allocates only STREAM_CHANNEL_BYTES. */
     union {
         uv_handle_t handle;
         uv_stream_t stream;
@@ -102,41 +104,49 @@ struct stream {
     } uv;
 };
 
-/* The memory that a stream needs which will always be a channel: there may be very many. */
+/* The size of a stream that is only ever used as a channel. Leaving out the socket handle saves
+ * memory when there are many channels. */
 #define STREAM_CHANNEL_BYTES (offsetof(struct stream, uv) + sizeof(struct stream_channel))
 
-/* Sets `out` to an IPv4 or IPv6 address. UV_EINVAL: `ip` is none. */
+/* Converts an IPv4 or IPv6 address and a port to a socket address. Returns 0, or UV_EINVAL if `ip`
+ * is not an IP address. */
 int stream_address(const char *ip, uint16_t port, struct sockaddr_storage *out);
 
-/* The IP address alone; one of IPv4 has the first four bytes, and zeros. */
+/* Copies the IP address to `out`. An IPv4 address occupies the first four bytes, and the rest is
+ * zeroed. */
 void stream_address_bytes(const struct sockaddr_storage *address, unsigned char out[16]);
 
-/* Begins a connection to an IP address or a Unix socket; on_connect tells. `stream` may hold
- * anything. Handlers are borrowed until on_close. After an error, too, stream_close is due. */
+/* Starts connecting to an IP address or a Unix socket, and reports the result to on_connect.
+ * `stream` may be uninitialized. `handlers` is borrowed until on_close. Returns 0 or an error;
+ * stream_close is required either way. */
 int stream_connect(struct stream *stream, uv_loop_t *loop, const struct sockaddr *address,
                    const struct stream_handlers *handlers, void *context);
 
 /* Like stream_connect, but the connection leaves from `source` (borrowed; its port must be 0). The
  * kernel chooses the source if `source` is NULL, zeroed or a wildcard, or if it cannot reach
- * `address`: the families differ, or only `source` is a loopback address.
- * UV_EADDRNOTAVAIL: this host does not have the address `source`. */
+ * `address` because the families differ or only `source` is a loopback address. Returns
+ * UV_EADDRNOTAVAIL if this host does not have the address `source`. */
 int stream_connect_from(struct stream *stream, uv_loop_t *loop,
                         const struct sockaddr_storage *source, const struct sockaddr *address,
                         const struct stream_handlers *handlers, void *context);
 
-/* From now on all goes through TLS; on_secure tells when: until then neither reads nor writes.
- * Takes `tls` (tls.h), in any case. */
+/* Starts a TLS handshake, and reports the result to on_secure. Reading must be stopped, and the
+ * caller must not read or write until then. Takes ownership of `tls` (see tls.h), even on failure.
+ * Returns 0 or an error. */
 int stream_secure(struct stream *stream, struct tls *tls);
 
-/* Right after stream_connect: the connection begins with this byte (not 0), and goes on in TLS.
- * on_connect tells when all that is done. Takes `tls`. */
+/* Makes a new connection send the nonzero `byte` and then start TLS. Call it directly after
+ * stream_connect. on_connect is then called only after the handshake. Takes ownership of `tls`. */
 void stream_announce(struct stream *stream, uint8_t byte, struct tls *tls);
 
+/* Starts delivering input through on_alloc and on_read. Returns 0 or an error. */
 int stream_read_start(struct stream *stream);
-/* Nothing is lost: what has come is read after the next start. */
+/* Stops delivering input. No data is lost, and delivery continues after the next
+ * stream_read_start. */
 void stream_read_stop(struct stream *stream);
 
-/* The bytes as a part of a write, which only reads them: libuv's buffers want a plain pointer. */
+/* Wraps `bytes` in a libuv buffer for writing, without a copy. Casting away const is safe because a
+ * write only reads the data. */
 static inline uv_buf_t stream_part(struct slice bytes)
 {
     const union {
@@ -147,69 +157,82 @@ static inline uv_buf_t stream_part(struct slice bytes)
     return uv_buf_init(unconst.out, (unsigned)bytes.size);
 }
 
-/* Writes what the other side takes now and returns its size, or UV_EAGAIN. */
+/* Writes as much as possible without blocking. Returns the number of bytes accepted, UV_EAGAIN if
+ * there is no space, or another error. */
 int stream_try_write(struct stream *stream, const uv_buf_t *parts, unsigned count);
-/* Writes all, in the order of the calls. The bytes are borrowed until on_written, which is called
- * in any case, before on_close at the latest; after an error here it is not. */
+/* Queues a write of all parts, after any earlier writes. The data is borrowed until on_written. If
+ * this returns 0, on_written is always called, at the latest just before on_close. If it returns an
+ * error, on_written is not called. */
 int stream_write(struct stream *stream, struct stream_write *write, const uv_buf_t *parts,
                  unsigned count);
-/* Writes all, takes the bytes (in any case) and tells nobody. */
+/* Writes all of `bytes` without a completion callback. Takes ownership of the buffer, even on
+ * failure. Returns 0 or an error. */
 int stream_send(struct stream *stream, struct buffer *bytes);
-/* What is written and not yet taken by the system, as it goes over the wire. */
+/* Returns the number of bytes that have been written but are still queued. With TLS, these are
+ * encrypted bytes. */
 size_t stream_queue_bytes(const struct stream *stream);
 
-/* Tells the other side, behind what is queued, that no more will come; reading goes on. */
+/* Closes the write side after the queued data has been sent. Reading continues. Returns 0 or an
+ * error. */
 int stream_shutdown(struct stream *stream);
 
-/* Ends it at once; what is queued is lost. on_close follows in a later turn of the loop. Nothing to
- * do for a stream without a socket. */
+/* Closes the stream immediately and discards queued data. on_close is called later from the event
+ * loop. If the stream is not open, this does nothing and causes no on_close. */
 void stream_close(struct stream *stream);
 
-/* What a handler's or function's code means, valid until the close: TLS has its own words. */
+/* Returns the message for an error code from this stream, including the details of a TLS error. The
+ * string is valid until the stream is closed. */
 const char *stream_strerror(const struct stream *stream, int code);
 
-/* The other side's address. */
+/* Stores the peer's address in `*out`. Returns 0 or an error, which is UV_ENOTCONN if the stream is
+ * not an open TCP socket. */
 int stream_peer(const struct stream *stream, struct sockaddr_storage *out);
-/* -1 without a socket. */
+/* Returns the socket's file descriptor, which the stream still owns, or -1 if it has no socket. */
 int stream_descriptor(const struct stream *stream);
-/* Has TCP notice a peer that is gone without a word: sent bytes that are not acknowledged for
- * `unacknowledged_ms` end the connection, and silence of `keepalive_s` has it asked. */
+/* Makes TCP detect a peer that has vanished without closing. The connection fails if sent data
+ * stays unacknowledged for `unacknowledged_ms` milliseconds. Keepalive probes are sent every
+ * `keepalive_s` seconds while it is idle. Errors are ignored. */
 void stream_watch_peer(struct stream *stream, unsigned unacknowledged_ms, unsigned keepalive_s);
 
-/* A port that takes connections. A part of its owner's memory, which must live until on_close. */
+/* A listening TCP socket. The owner embeds it in its own memory, which must stay valid until
+ * on_close. */
 struct stream_listener {
-    uv_tcp_t uv; /* private */
-    /* Takes the connection that waits with stream_accept, or stream_refuse. On an error there is
-     * none, and the listener goes on. */
+    uv_tcp_t uv; /* Private. */
+    /* If `status` is 0, a connection is pending, and this callback must call stream_accept or
+     * stream_refuse. Otherwise accepting has failed, and the listener keeps running. */
     void (*on_connection)(struct stream_listener *listener, int status);
     void (*on_close)(struct stream_listener *listener);
-    void *context; /* the owner's */
-    /* Private: takes what is refused. libuv accepts no further connection until the last one is
-     * taken: one that is only left where it is would make the port deaf for good. */
+    void *context; /* For the owner's use. */
+    /* The remaining members are private. `spare` accepts a refused connection just to close it,
+     * because libuv accepts no further connections while one is left pending. */
     uv_tcp_t spare;
     bool spare_closing;
-    bool spare_again; /* another connection waits for it */
-    bool closed;      /* the listener itself */
+    bool spare_again; /* Another refused connection is waiting for `spare`. */
+    bool closed;      /* The listening handle has been closed. */
 };
 
-/* Listens on an IP address. The members that are the owner's are set before. Also after an error,
- * stream_listener_close is due. */
+/* Starts listening on an IP address. Set the callbacks and `context` first. Returns 0 or an error;
+ * stream_listener_close is required either way. */
 int stream_listen(struct stream_listener *listener, uv_loop_t *loop, const struct sockaddr *address,
                   int backlog);
-/* The same on a socket that is bound already, which it takes. */
+/* Like stream_listen, for a socket that is already bound. Takes ownership of `fd`, even on
+ * failure. */
 int stream_listen_on(struct stream_listener *listener, uv_loop_t *loop, int fd, int backlog);
-/* Takes the connection that waits. As for stream_connect, stream_close is due in any case. */
+/* Accepts the pending connection into `stream`, which may be uninitialized. `handlers` is borrowed
+ * until on_close. Returns 0 or an error; stream_close is required either way. */
 int stream_accept(struct stream_listener *listener, struct stream *stream,
                   const struct stream_handlers *handlers, void *context);
-/* Moves the connection, and its lease, of another owner's stream, which is closed, to this one.
- * `from` does not read and has nothing under way. As for stream_connect, stream_close is due in any
- * case. */
+/* Moves the connection of `from`, with its TLS session and lease, to `stream`, and closes `from`.
+ * `from` must not be reading or have writes in progress. Returns 0 or an error; `stream` needs
+ * stream_close either way. */
 int stream_take(struct stream *stream, struct stream *from, const struct stream_handlers *handlers,
                 void *context);
-/* Closes the connection that waits, without memory for it. */
+/* Closes the pending connection. It allocates nothing, so it also works when memory has run out. */
 void stream_refuse(struct stream_listener *listener);
+/* Stops listening, and calls the listener's on_close in a later loop iteration. Further calls do
+ * nothing. */
 void stream_listener_close(struct stream_listener *listener);
-/* 0 when it does not listen. */
+/* Returns the bound port number, or 0 if the listener is not listening. */
 uint16_t stream_listener_port(const struct stream_listener *listener);
 
 #endif

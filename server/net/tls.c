@@ -1,3 +1,5 @@
+/* Implements TLS contexts and sessions with OpenSSL memory BIOs. */
+
 #include "server/net/tls.h"
 
 #include <arpa/inet.h>
@@ -19,13 +21,13 @@ struct tls_context {
 
 struct tls {
     SSL *ssl;
-    BIO *in;                /* what came; the SSL's */
-    BIO *out;               /* what is to be sent; the SSL's */
-    bool begun;             /* something came */
-    bool spoken_to_in_http; /* The caller has yet to be told that this is HTTPS. */
-    uint8_t mark;           /* of tls_prove; 0: it was not called */
+    BIO *in;                /* Encrypted input. Owned by `ssl`. */
+    BIO *out;               /* Encrypted output. Owned by `ssl`. */
+    bool begun;             /* Some input has arrived. */
+    bool spoken_to_in_http; /* The client sent plain HTTP and is still owed an error response. */
+    uint8_t mark;           /* The mark from tls_prove, or 0 if that was not called. */
     const struct tls_keys *keys;
-    unsigned char identity[TLS_PROOF_BYTES]; /* of the key that is offered */
+    unsigned char identity[TLS_PROOF_BYTES]; /* PSK identity of the offered key. */
     struct errmsg problem;
 };
 
@@ -39,7 +41,8 @@ static int tls_context_fail(struct errmsg *err, const char *what, const char *pa
     return errmsg_set(err, -1, "%s %s: %s", what, path, reason == NULL ? "failed" : reason);
 }
 
-/* OpenSSL itself would take only files that are named by hashes. */
+/* Loads each CA file in a directory explicitly, because OpenSSL's directory lookup finds only
+ * hash-named files. */
 static int tls_believe_folder(X509_STORE *store, const char *path, struct errmsg *err)
 {
     char name[PATH_MAX];
@@ -56,7 +59,7 @@ static int tls_believe_folder(X509_STORE *store, const char *path, struct errmsg
             rc = tls_context_fail(err, "cannot load CA certificates from", name);
         }
     }
-    (void)closedir(folder); /* Only read from. */
+    (void)closedir(folder); /* The directory was only read, so errors do not matter. */
     return rc;
 }
 
@@ -70,7 +73,7 @@ static int tls_context_limit(SSL_CTX *ssl, const struct tls_options *options, st
     while (rc == 0 && at != NULL && *(at += strspn(at, ", ")) != '\0') {
         const int size = (int)strcspn(at, ", ");
 
-        /* Go has left the hash out of the names with POLY1305. */
+        /* Go's names for the POLY1305 suites omit the hash. */
         (void)snprintf(name, sizeof(name), "%.*s%s", size, at,
                        at[size - 1] == '5' ? "_SHA256" : "");
         if (strcmp(OPENSSL_cipher_name(name), "(NONE)") == 0) {
@@ -93,7 +96,8 @@ static int tls_context_limit(SSL_CTX *ssl, const struct tls_options *options, st
         rc = tls_context_fail(err, "cannot use", "tls_cipher_suites");
     }
     buffer_deinit(&list);
-    /* Nothing is resumed, so each connection is judged by the files that were read last. */
+    /* Session resumption is disabled, so every connection is verified against the most recently
+     * loaded files. */
     (void)SSL_CTX_set_options(ssl, SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_TICKET);
     (void)SSL_CTX_set_session_cache_mode(ssl, SSL_SESS_CACHE_OFF);
     (void)SSL_CTX_set_num_tickets(ssl, 0);
@@ -101,7 +105,8 @@ static int tls_context_limit(SSL_CTX *ssl, const struct tls_options *options, st
     return rc;
 }
 
-/* OpenSSL would ask at the terminal, and the whole process would wait. */
+/* Refuses to supply a key passphrase. OpenSSL's default would prompt on the terminal and block the
+ * process. */
 static int tls_no_password(char *out, int size, int writing, void *context)
 {
     (void)out;
@@ -121,7 +126,7 @@ static int tls_context_load(SSL_CTX *ssl, const struct tls_options *options, str
         return -1;
     }
     if (options->ca_file == NULL && options->ca_folder == NULL && !options->own_authorities) {
-        /* A system without authorities verifies nothing: who connects is told. */
+        /* If the system has no CAs, each handshake reports a verification error later. */
         (void)SSL_CTX_set_default_verify_paths(ssl);
         ERR_clear_error();
     }
@@ -161,7 +166,7 @@ int tls_context_new(const struct tls_options *options, struct tls_context **out,
 
 void tls_context_replace(struct tls_context *context, struct tls_context *from)
 {
-    SSL_CTX_free(context->ssl); /* Sessions have references of their own. */
+    SSL_CTX_free(context->ssl); /* Existing sessions hold their own references. */
     context->ssl = from->ssl;
     free(from);
 }
@@ -218,12 +223,12 @@ bool tls_peer_is(const struct tls *tls, const char *name)
            certificate_is_for(SSL_get0_peer_certificate(tls->ssl), name);
 }
 
-/* Whom the certificate must be for. */
+/* Sets the host name or IP address that the server's certificate must match. */
 static bool tls_expect(SSL *ssl, const char *name)
 {
     unsigned char bytes[sizeof(struct in6_addr)];
     X509_VERIFY_PARAM *param = SSL_get0_param(ssl);
-    /* OpenSSL's macro for it casts the const away; what it calls copies the name. */
+    /* OpenSSL's SNI macro casts away const, so SSL_ctrl is called directly. It copies the name. */
     union {
         const char *in;
         void *out;
@@ -272,7 +277,8 @@ struct tls *tls_client_new(struct tls_context *context, const char *server_name,
     return tls;
 }
 
-/* The handshake goes on; tls_peer_is knows what was wrong. */
+/* Lets the handshake continue despite an invalid certificate. tls_peer_is still sees the
+ * failure. */
 static int tls_overlook(int verified, X509_STORE_CTX *store)
 {
     (void)verified;
@@ -295,7 +301,7 @@ struct tls *tls_server_new(struct tls_context *context, enum tls_callers callers
     return tls;
 }
 
-/* --- keys that both sides have. Each use has a key of its own, derived with HMAC-SHA-256 --- */
+/* --- pre-shared keys: a separate key is derived for each purpose with HMAC-SHA-256 --- */
 
 #define TLS_USE_IDENTITY SLICE_LITERAL("proconsul key identity")
 #define TLS_USE_SESSION SLICE_LITERAL("proconsul pre-shared key")
@@ -306,7 +312,7 @@ static bool key_derive(struct slice key, struct slice use, unsigned char out[TLS
                                 (const unsigned char *)use.data, use.size, out, NULL) != NULL;
 }
 
-/* The key that `derived` was made of; empty: none of ours. */
+/* Returns the key from which `derived` was derived for `use`, or an empty slice if none matches. */
 static struct slice key_find(const struct tls_keys *keys, struct slice use, const void *derived)
 {
     unsigned char ours[TLS_PROOF_BYTES];
@@ -320,7 +326,7 @@ static struct slice key_find(const struct tls_keys *keys, struct slice use, cons
     return SLICE_EMPTY;
 }
 
-/* Returns owned; NULL without a key, or without memory. */
+/* Returns a new PSK session that the caller owns, or NULL if `key` is empty or memory runs out. */
 static SSL_SESSION *key_session(SSL *ssl, struct slice key)
 {
     static const unsigned char aes_128_gcm_sha256[] = {0x13, 0x01};
@@ -361,7 +367,8 @@ static int key_on_offered(SSL *ssl, const unsigned char *identity, size_t size,
     return *session != NULL;
 }
 
-/* No handshake can end without a key: we have no certificate, and believe none. */
+/* The handshake cannot succeed without a key, because the context has no certificate and trusts no
+ * CA. */
 struct tls *tls_keyed_new(struct tls_context *context, const struct tls_keys *keys, bool connects)
 {
     struct tls *tls =
@@ -379,7 +386,7 @@ struct tls *tls_keyed_new(struct tls_context *context, const struct tls_keys *ke
     return tls;
 }
 
-/* Bytes that only the two sides of this session know. */
+/* Exports a secret that only the two ends of this session know (RFC 5705). */
 static bool tls_export(const struct tls *tls, char out[TLS_PROOF_BYTES])
 {
     static const char label[] = "EXPERIMENTAL proconsul key proof";
@@ -415,7 +422,7 @@ bool tls_proof_valid(const struct tls *tls, const struct tls_keys *keys,
            key_find(keys, slice_from(bound, sizeof(bound)), proof).size > 0;
 }
 
-/* --- bytes --- */
+/* --- data transfer --- */
 
 void tls_free(struct tls *tls)
 {
@@ -500,13 +507,13 @@ int tls_write(struct tls *tls, const char *bytes, size_t size)
     size_t count;
 
     ERR_clear_error();
-    /* Memory takes all of it at once. */
+    /* A memory BIO always accepts the whole write. */
     return size == 0 || SSL_write_ex(tls->ssl, bytes, size, &count) == 1 ? 0 : tls_fail(tls);
 }
 
 void tls_end(struct tls *tls)
 {
-    (void)SSL_shutdown(tls->ssl); /* Nothing to be done about it if it fails. */
+    (void)SSL_shutdown(tls->ssl); /* Nothing can be done about a failure. */
     ERR_clear_error();
 }
 

@@ -1,8 +1,9 @@
 #ifndef SERVER_NET_TLS_H
 #define SERVER_NET_TLS_H
 
-/* TLS 1.2 and 1.3 between bytes and bytes. A session is made here and given to stream_secure
- * (stream.h), which does the rest: nobody else calls what stands below the line. */
+/* TLS 1.2 and 1.3 on memory buffers, without any socket I/O. Callers create a session here and pass
+ * it to stream_secure (stream.h), which does the rest. Only stream.c uses the last section of this
+ * header. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -11,86 +12,104 @@
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
 
-struct tls_context; /* who is believed; costs some milliseconds, so it is made once */
-struct tls;         /* one connection */
+/* CAs, certificate and settings. Creating one takes milliseconds, so reuse it. */
+struct tls_context;
+struct tls; /* The TLS session of one connection. */
 
-/* Files in PEM; each may be NULL. */
+/* Options for tls_context_new. The files are in PEM format, and each pointer may be NULL. */
 struct tls_options {
-    const char *ca_file;   /* who is believed; */
-    const char *ca_folder; /* all files in it; with neither of them the system's authorities */
-    const char
-        *certificate_file; /* who we are: what a server needs and a client may be asked for */
+    const char *ca_file; /* File with the trusted CAs. */
+    /* Directory whose files are all trusted CAs. If it and ca_file are both NULL, the system's CAs
+     * are used. */
+    const char *ca_folder;
+    /* This side's certificate chain. A server needs one, and a client may be asked for one. */
+    const char *certificate_file;
     const char *key_file;
-    const char *cipher_suites; /* of TLS 1.2: Go's names, with commas; NULL: the usual ones */
+    /* Comma-separated TLS 1.2 cipher suites under Go's names, or NULL for the defaults. */
+    const char *cipher_suites;
     bool only_1_3;
-    bool own_authorities; /* never the system's; the usual suites are ECDHE with AEAD alone */
+    /* Never use the system's CAs, and limit the default suites to ECDHE with AEAD. */
+    bool own_authorities;
 };
 
-/* Returns 0 or -1 with `err`. */
+/* Loads the files and creates a context, to be freed with tls_context_free. Returns 0, or -1 with
+ * `err` if a file or cipher suite cannot be used or memory runs out. */
 int tls_context_new(const struct tls_options *options, struct tls_context **out,
                     struct errmsg *err);
-/* Gives `context` the settings of `from`, which is freed: who has borrowed it goes on with these.
- */
+/* Moves the settings of `from` into `context` and frees `from`. Pointers to `context` stay valid,
+ * and only new sessions use the new settings. */
 void tls_context_replace(struct tls_context *context, struct tls_context *from);
-void tls_context_free(struct tls_context *context); /* NULL is accepted */
+/* Frees the context. Existing sessions are not affected. Accepts NULL. */
+void tls_context_free(struct tls_context *context);
 
-/* When our certificate, or the last of the authorities, ends: seconds from now, negative if it has.
- * INT64_MAX: there is none. */
+/* Returns the seconds until the context's own certificate expires or, if `authorities` is true,
+ * until the last of its CAs does. The result is negative after expiry, and INT64_MAX if there is no
+ * such certificate. */
 int64_t tls_context_seconds_left(const struct tls_context *context, bool authorities);
-/* Whether our certificate is for this host name. */
+/* Returns true if the context has a certificate that is valid for this host name. */
 bool tls_context_is_for(const struct tls_context *context, const char *name);
 
-/* The side that connects. `server_name` is a host name or an IP address: what the certificate must
- * be for, unless `skip_verify`, and what is asked for (SNI); NULL: any name will do. The context
- * may be freed before the session. NULL without memory. */
+/* Creates a client session, or returns NULL if memory runs out. `server_name` is the host name or
+ * IP address that the server's certificate must match, and NULL accepts any name. A host name is
+ * also sent as SNI. `skip_verify` disables all certificate checks. The context may be freed before
+ * the session. */
 struct tls *tls_client_new(struct tls_context *context, const char *server_name, bool skip_verify);
-/* What the side that accepts does about the caller's certificate. */
+/* Whether a server ignores, requests or requires a client certificate. */
 enum tls_callers { TLS_CALLERS_ANY, TLS_CALLERS_ASKED, TLS_CALLERS_VERIFIED };
-/* NULL without memory. */
+/* Creates a server session, or returns NULL if memory runs out. The context may be freed before the
+ * session. */
 struct tls *tls_server_new(struct tls_context *context, enum tls_callers callers);
-/* Whether the other side has shown a certificate of our authorities; for this host name, unless
- * that is NULL. False for no session. */
+/* Returns true if the peer has presented a certificate from a trusted CA that is valid for the host
+ * name `name`. A NULL `name` accepts any name. Returns false if `tls` is NULL. */
 bool tls_peer_is(const struct tls *tls, const char *name);
-void tls_free(struct tls *tls); /* NULL is accepted */
+/* Frees a session that has not been passed to a stream. Accepts NULL. */
+void tls_free(struct tls *tls);
 
-/* --- keys that both sides have --- */
+/* --- pre-shared keys --- */
 
 struct tls_keys {
     void *context;
-    /* The first is the one that we use, all are accepted. Empty behind the last. */
+    /* Returns the key at `position`, or an empty slice after the last one. This side uses the first
+     * key, and accepts all of them. */
     struct slice (*at)(void *context, size_t position);
 };
 
-/* TLS 1.3 without certificates: each side proves that it has a key (RFC 8446, 2.2). `context` must
- * believe nobody; `keys` is borrowed until the handshake ends. NULL without memory. */
+/* Creates a TLS 1.3 session in which both sides authenticate with a pre-shared key instead of
+ * certificates (RFC 8446, section 2.2). `connects` selects the client side. `context` must trust no
+ * CA. `keys` is borrowed until the handshake ends. Returns NULL if memory runs out. */
 struct tls *tls_keyed_new(struct tls_context *context, const struct tls_keys *keys, bool connects);
 
 enum { TLS_PROOF_BYTES = 32 };
-/* Has a session with certificates begin with `mark`, and a proof that we have the first key: good
- * for this session alone (RFC 5705). `keys` as above. */
+/* Makes a certificate-based session send `mark` and a proof that this side has the first key,
+ * directly after the handshake. The proof is valid for this session only (RFC 5705). `keys` is
+ * borrowed until the handshake ends. */
 void tls_prove(struct tls *tls, uint8_t mark, const struct tls_keys *keys);
-/* Whether this is the proof for one of the keys. */
+/* Returns true if `proof` was made by tls_prove for this session with one of `keys`. */
 bool tls_proof_valid(const struct tls *tls, const struct tls_keys *keys,
                      const char proof[TLS_PROOF_BYTES]);
 
 /* --- for stream.c --- */
 
-/* 0: secure; UV_EAGAIN: more must come; UV_EPROTO: failed, see tls_problem. */
+/* Advances the handshake. Returns 0 when it is complete, UV_EAGAIN if more input is needed, or
+ * another error code if it failed (see tls_problem for UV_EPROTO). */
 int tls_shake_hands(struct tls *tls);
-/* Takes what the socket gave. 0, UV_ENOMEM or UV_EPROTO. */
+/* Buffers a copy of bytes that were read from the socket. Returns 0, UV_ENOMEM, or UV_EPROTO if the
+ * peer responded in plain HTTP. */
 int tls_put(struct tls *tls, const char *bytes, size_t size);
-/* Whether tls_read may find something without another tls_put. */
+/* Returns true if input is buffered, so that tls_read may succeed without another tls_put. */
 bool tls_holds_input(const struct tls *tls);
-/* How many bytes it wrote to `to`; UV_EAGAIN; UV_EOF: the other side has said that it sends no
- * more; UV_EPROTO. */
+/* Decrypts up to `size` bytes into `to` and returns their number. Returns UV_EAGAIN if more input
+ * is needed, UV_EOF after the peer's close_notify, or UV_EPROTO on error. */
 ssize_t tls_read(struct tls *tls, char *to, size_t size);
-/* Encrypts all. 0 or UV_EPROTO. */
+/* Encrypts all `size` bytes for tls_take_output. Returns 0 or UV_EPROTO. */
 int tls_write(struct tls *tls, const char *bytes, size_t size);
-/* Says that no more will come. */
+/* Queues a close_notify alert, which tells the peer that no more data follows. */
 void tls_end(struct tls *tls);
-/* Appends what is to be sent: to be called after each of the above. */
+/* Appends the pending encrypted output to `cipher`. Call it after any function above that may
+ * produce output. */
 void tls_take_output(struct tls *tls, struct buffer *cipher);
-/* After UV_EPROTO: what went wrong, in Go's words where there are such. Valid until tls_free. */
+/* Describes the last UV_EPROTO error, in Go's wording where Go has an equivalent. The string is
+ * valid until tls_free. */
 const char *tls_problem(const struct tls *tls);
 
 #endif

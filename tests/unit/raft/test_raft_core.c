@@ -1,4 +1,4 @@
-/* The core's life, its checks of what comes in, and its small sums. */
+/* Tests how the Raft core starts, how it validates its input, and its helper calculations. */
 
 #include "tests/unit/support/raft_fixture.h"
 
@@ -41,7 +41,7 @@ static void test_bootstrap_writes_entry_one_of_term_one(void **state)
     assert_int_equal(raft_durable_index(core.raft), 0);
     core_persist(&core, core.update.sequence);
     assert_int_equal(raft_durable_index(core.raft), 1);
-    /* Only once. */
+    /* A second bootstrap is rejected. */
     assert_int_equal(raft_bootstrap(core.raft, &configuration, core.now_ms, &core.update),
                      RAFT_EINVAL);
     core_lead(&core);
@@ -171,7 +171,7 @@ static void test_quorum_value_is_what_a_majority_reaches(void **state)
         for (size_t i = 0; i < count; i++) {
             values[i] = test_random(&random) % 8;
         }
-        /* The dumb way: try each value. */
+        /* Compute the expected result by brute force. */
         for (size_t i = 0; i < count; i++) {
             size_t reached = 0;
             for (size_t k = 0; k < count; k++) {
@@ -186,8 +186,8 @@ static void test_quorum_value_is_what_a_majority_reaches(void **state)
     }
 }
 
-/* Random, often nearly plausible, messages: refused or carried out, but no assertion trips and the
- * commit index never goes back. */
+/* Feeds the core random messages, many of them nearly valid. It may reject or process each one, but
+ * no assertion may fail and the commit index must never decrease. */
 static void test_no_bytes_of_an_untrusted_peer_trip_an_assertion(void **state)
 {
     static const uint64_t extremes[] = {0, 1, 2, 3, 4, 5, 6, 7, UINT64_MAX, (uint64_t)1 << 62};
@@ -247,8 +247,9 @@ static void test_no_bytes_of_an_untrusted_peer_trip_an_assertion(void **state)
     }
 }
 
-/* Symptom: one message with the highest term that could be written took the leader away for ever:
- * everybody adopted it, and there was no term left to be elected in. */
+/* Regression test: a single message with the highest possible term left the cluster without a
+ * leader permanently. Every server adopted that term, so no higher term was left for an
+ * election. */
 static void test_a_term_that_no_cluster_reaches_is_not_believed(void **state)
 {
     static const struct {

@@ -1,5 +1,5 @@
-/* Elections, one test for each rule of the dissertation (3.4, 3.6.1, 4.2.3, 6.2, 9.6) and for the
- * faults that other implementations had. */
+/* Tests Raft elections. There is a test for each rule in the Raft dissertation (sections 3.4,
+ * 3.6.1, 4.2.3, 6.2 and 9.6), and for bugs that other implementations have had. */
 
 #include "tests/unit/support/raft_fixture.h"
 
@@ -72,7 +72,8 @@ static void test_pre_vote_asks_for_the_next_term_and_stores_nothing(void **state
     core_deinit(&core);
 }
 
-/* Pattern: a pre-vote that resets the vote or raises the term leads to double votes. */
+/* Guards against a known Raft bug: a pre-vote resets the vote or raises the term, which lets a
+ * server vote twice. */
 static void test_pre_vote_never_changes_term_or_vote(void **state)
 {
     struct core core;
@@ -94,7 +95,8 @@ static void test_pre_vote_never_changes_term_or_vote(void **state)
     core_deinit(&core);
 }
 
-/* Pattern: servers whose terms differ refuse each other's pre-votes for ever. */
+/* Guards against a known Raft bug: servers with different terms reject each other's pre-votes
+ * forever. */
 static void test_pre_vote_refusal_carries_the_higher_term_which_is_adopted(void **state)
 {
     struct core core;
@@ -136,7 +138,7 @@ static void test_candidate_asks_for_votes_when_its_own_is_durable(void **state)
     assert_true(core.update.hard_state_changed);
     assert_int_equal(core.update.message_count, 0);
     const uint64_t sequence = core.update.sequence;
-    /* Whoever answers a question that was not asked is not counted. */
+    /* A vote that arrives before the vote request was sent does not count. */
     core_receive(&core, (struct raft_message){
                             .type = RAFT_VOTE_RESPONSE, .from = 2, .term = 2, .granted = true});
     assert_int_equal(core.update.role, RAFT_CANDIDATE);
@@ -149,7 +151,8 @@ static void test_candidate_asks_for_votes_when_its_own_is_durable(void **state)
     core_deinit(&core);
 }
 
-/* Pattern: an answer before the disk has it makes two votes of one after a restart. */
+/* Guards against a known Raft bug: a server grants a vote before it is on disk, restarts, and votes
+ * again in the same term. */
 static void test_vote_is_answered_when_term_and_vote_are_durable(void **state)
 {
     struct core core;
@@ -164,12 +167,12 @@ static void test_vote_is_answered_when_term_and_vote_are_durable(void **state)
     assert_true(core.update.hard_state_changed);
     assert_int_equal(core.update.message_count, 0);
     const uint64_t sequence = core.update.sequence;
-    /* Asked once more: still not durable. */
+    /* A repeated request gets no response while the vote is not durable. */
     core_receive(&core, vote_request(2, 2, 1, 1));
     assert_int_equal(core.update.message_count, 0);
     core_persist(&core, sequence);
     assert_true(core_sent(&core, RAFT_VOTE_RESPONSE, 2)->granted);
-    /* And once more, now that it is. */
+    /* Now that the vote is durable, a repeated request is granted immediately. */
     core_receive(&core, vote_request(2, 2, 1, 1));
     assert_true(core_sent(&core, RAFT_VOTE_RESPONSE, 2)->granted);
     assert_int_equal(core.update.sequence, 0);
@@ -207,7 +210,8 @@ static void test_stored_vote_holds_after_a_restart(void **state)
     core_deinit(&core);
 }
 
-/* 4.2.3. A lease rests on it; the term is not taken over, or the leader would be deposed. */
+/* Section 4.2.3. The leader's lease depends on this rule. The voter must not adopt the candidate's
+ * term either, because that would depose the leader. */
 static void test_voters_refuse_while_they_hear_a_leader(void **state)
 {
     struct core core;
@@ -232,7 +236,7 @@ static void test_voters_refuse_while_they_hear_a_leader(void **state)
     core_deinit(&core);
 }
 
-/* A server that restarts has forgotten whose lease counts on it. */
+/* A restarted server no longer knows whether a leader's lease relies on it. */
 static void test_voters_refuse_for_a_time_after_their_start(void **state)
 {
     struct core core;
@@ -291,7 +295,8 @@ static void test_vote_goes_to_logs_that_have_all_of_ours(void **state)
     }
 }
 
-/* Pattern: a learner, or a server outside of the configuration, starts elections. */
+/* Guards against a known Raft bug: a non-voter, or a server outside the configuration, starts
+ * elections. */
 static void test_without_a_vote_nobody_campaigns(void **state)
 {
     static const struct core_start starts[] = {
@@ -307,7 +312,8 @@ static void test_without_a_vote_nobody_campaigns(void **state)
         assert_int_equal(core.update.role, RAFT_FOLLOWER);
         assert_int_equal(core.update.message_count, 0);
         assert_int_equal(core.update.deadline_ms, UINT64_MAX);
-        /* It votes and follows: the others may know better whether it counts. */
+        /* The server still votes and follows a leader, because the others may have a newer
+         * configuration in which it is a voter. */
         core_receive(&core, vote_request(2, 5, 9, 4));
         core_persist(&core, core.update.sequence);
         assert_true(core_sent(&core, RAFT_VOTE_RESPONSE, 2)->granted);
@@ -321,7 +327,8 @@ static void test_without_a_vote_nobody_campaigns(void **state)
     }
 }
 
-/* Pattern: a server that comes back with a higher term cannot be reached by the leader for ever. */
+/* Guards against a known Raft bug: a server that returns with a higher term rejects the leader
+ * forever and never rejoins. */
 static void test_leader_follows_a_higher_term_in_an_answer(void **state)
 {
     struct core core;
@@ -340,7 +347,8 @@ static void test_leader_follows_a_higher_term_in_an_answer(void **state)
     const struct raft_message *answer = core_sent(&core, RAFT_APPEND_RESPONSE, 2);
     assert_false(answer->granted);
     assert_int_equal(answer->term, 9);
-    /* The round was one of another term: the same server may count other rounds in term 9. */
+    /* The response must not echo a round number from an older term. If the same server leads term
+     * 9, it could mistake the number for one of its current rounds. */
     assert_int_equal(answer->round, 0);
     core_deinit(&core);
 }
@@ -406,8 +414,9 @@ static void test_cluster_of_one_leads_at_once_and_commits_what_is_durable(void *
     core_deinit(&core);
 }
 
-/* The other one of two took itself out and does not know yet that this is committed: it leads, and
- * its lease may rest on this server, which was started again a moment later. */
+/* In a cluster of two, the other server has removed itself but does not know yet that the change is
+ * committed. It is still the leader, and its lease may rely on this server, which has just
+ * restarted. */
 static void test_last_voter_of_two_honours_the_others_lease_after_its_start(void **state)
 {
     static const struct {

@@ -1,6 +1,7 @@
-/* A lost leader is replaced without waiting for the election time-out, and never at the cost of its
- * lease; leadership is handed over without an interval in which nobody leads (dissertation 3.10,
- * 4.2.3, 6.4.1). */
+/* Tests fast failover and leadership transfer (Raft dissertation, sections 3.10, 4.2.3 and 6.4.1).
+ * When the connection to the leader is lost, the followers replace the leader without waiting for
+ * the election timeout, but never before its lease has expired. A transfer also completes without
+ * an election timeout. */
 
 #include "tests/unit/support/raft_fixture.h"
 
@@ -9,7 +10,7 @@ enum { GUARD_MS = CORE_LEASE_MS + CORE_LEASE_MS / 10 + 2 };
 static const struct core_start three = {.servers = 3, .term = 1, .log = {1}};
 static const struct core_start five = {.servers = 5, .term = 1, .log = {1}};
 
-/* A heartbeat of server 2, leader of term 1, whose log is ours. */
+/* Delivers a heartbeat from server 2, which leads term 1 and has the same log as this server. */
 static void heartbeat(struct core *core, uint64_t round)
 {
     core_append(core,
@@ -38,7 +39,7 @@ static bool pre_vote_granted(struct core *core, raft_id from, raft_term term)
     return answer->granted;
 }
 
-/* --- a lost leader --- */
+/* --- losing the connection to the leader --- */
 
 static void test_a_lost_leader_is_replaced_as_soon_as_its_lease_is_over(void **state)
 {
@@ -60,8 +61,8 @@ static void test_a_lost_leader_is_replaced_as_soon_as_its_lease_is_over(void **s
     core_deinit(&core);
 }
 
-/* Reading what the leader acknowledged is safe only while no other leader can be elected: a reset
- * connection does not prove that it is dead. */
+/* A reset connection does not prove that the leader is dead. It may still serve lease reads, which
+ * are safe only as long as no other leader can be elected. */
 static void test_a_lost_leaders_lease_is_honoured_to_its_end(void **state)
 {
     struct core core;
@@ -131,8 +132,8 @@ static void test_losing_another_server_than_the_leader_means_nothing(void **stat
     core_deinit(&core);
 }
 
-/* Two followers may find their guards over at different moments: who comes first must ask again
- * soon, not after an election time-out. */
+/* Two followers may consider the leader's lease expired at slightly different times. The earlier
+ * one is refused its pre-vote, and must retry soon instead of waiting for an election timeout. */
 static void test_a_refused_candidate_of_a_lost_leader_asks_again_soon(void **state)
 {
     struct core core;
@@ -149,7 +150,8 @@ static void test_a_refused_candidate_of_a_lost_leader_asks_again_soon(void **sta
     core_deadline(&core);
     assert_true(core.now_ms <= asked_ms + CORE_ELECTION_MS / 5);
     assert_non_null(core_sent(&core, RAFT_PRE_VOTE_REQUEST, 3));
-    /* But not for ever: on slow disks no election can end so soon. */
+    /* The fast retries must end eventually, because an election on slow disks takes longer than
+     * that. */
     while (core.now_ms < asked_ms + 2 * CORE_ELECTION_MS) {
         core_deadline(&core);
     }
@@ -173,7 +175,7 @@ static void test_a_granted_pre_vote_lets_the_faster_one_try_first(void **state)
     core_deinit(&core);
 }
 
-/* --- transfer --- */
+/* --- leadership transfer --- */
 
 static int transfer(struct core *core, raft_id target)
 {
@@ -201,7 +203,8 @@ static void test_transfer_waits_until_the_target_has_everything(void **state)
     core_deinit(&core);
 }
 
-/* Pattern: proposals that are accepted after TIMEOUT_NOW are lost, or committed twice. */
+/* Guards against a known Raft bug: proposals that the leader accepts after sending TIMEOUT_NOW are
+ * lost or committed twice. */
 static void test_transfer_accepts_no_proposals_until_it_is_given_up(void **state)
 {
     struct core core;
@@ -239,7 +242,8 @@ static void test_transfer_without_a_target_takes_the_longest_log(void **state)
     core_deinit(&core);
 }
 
-/* Nothing is written, so one that died a moment ago lacks as little as the one that answers. */
+/* In an idle cluster, a follower that has just died has as complete a log as a live one. Only the
+ * time of the last response distinguishes them. */
 static void test_transfer_among_equals_takes_who_was_heard_last(void **state)
 {
     (void)state;
@@ -296,7 +300,9 @@ static void test_transfer_to_nobody_is_refused(void **state)
     core_deinit(&core);
 }
 
-/* The mark on the target's vote requests goes round the lease, however late they come. */
+/* The target's vote requests carry the transfer flag, which makes voters ignore the lease. Those
+ * requests can arrive arbitrarily late, so the old leader cannot rely on its lease again in this
+ * term. */
 static void test_transfer_gives_the_lease_up_for_the_rest_of_the_term(void **state)
 {
     struct core core;
@@ -314,7 +320,7 @@ static void test_transfer_gives_the_lease_up_for_the_rest_of_the_term(void **sta
     }
     assert_int_equal(raft_transfer_target(core.raft), 0);
     assert_false(raft_lease_valid(core.raft, core.now_ms));
-    /* Reads go on, each with a round of its own. */
+    /* Reads still work, but each one now needs a heartbeat round. */
     core_read(&core, 5, false);
     assert_int_equal(core.update.read_count, 0);
     core_acknowledge(&core, 2, raft_last_index(core.raft),
@@ -340,7 +346,7 @@ static void test_the_target_campaigns_at_once_and_says_why(void **state)
         assert_non_null(message);
         assert_true(message->transfer);
     }
-    /* If that fails, the next one is an election like any other. */
+    /* If that election fails, the next one is an ordinary election. */
     core_deadline(&core);
     assert_int_equal(core.update.role, RAFT_PRE_CANDIDATE);
     assert_false(core_sent(&core, RAFT_PRE_VOTE_REQUEST, 2)->transfer);

@@ -1,4 +1,4 @@
-/* Term runs against a plain array of terms. */
+/* Compares the run-length encoded terms of struct raft_log with a plain array of terms. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -14,7 +14,7 @@ enum { ENTRIES_MAX = 200 };
 struct plain_log {
     raft_index first_index;
     raft_index last_index;
-    raft_term terms[ENTRIES_MAX + 1]; /* by index; also of first_index - 1 */
+    raft_term terms[ENTRIES_MAX + 1]; /* the term at each index, including first_index - 1 */
 };
 
 static uint64_t test_random(uint64_t *random)

@@ -1,4 +1,4 @@
-/* Changes of the configuration, one server at a time (dissertation chapter 4 and its erratum). */
+/* Tests single-server membership changes (Raft dissertation, chapter 4 and its erratum). */
 
 #include "tests/unit/support/raft_fixture.h"
 
@@ -6,7 +6,7 @@ static const struct core_start three = {.servers = 3, .term = 1, .log = {1}};
 
 static int try_change(struct core *core, const struct raft_configuration *configuration)
 {
-    /* Lives on until the test ends: entries borrow it. */
+    /* The buffer is static because the core's log entries borrow it after this function returns. */
     static uint8_t bytes[RAFT_CONFIGURATION_BYTES_MAX];
     const struct raft_entry entry = {.type = RAFT_ENTRY_CONFIGURATION,
                                      .data = bytes,
@@ -52,7 +52,7 @@ static struct raft_configuration with_vote(const struct core *core, raft_id id, 
     return configuration;
 }
 
-/* The leader proposes a configuration without the server. */
+/* Makes the leader propose a configuration without server `id`. */
 static void take_out(struct core *core, raft_id id)
 {
     const struct raft_configuration next = without(core, id);
@@ -60,7 +60,7 @@ static void take_out(struct core *core, raft_id id)
     assert_int_equal(try_change(core, &next), RAFT_OK);
 }
 
-/* Makes the newest entry durable here and on `other`. */
+/* Makes the newest entry durable on this server and on server `other`. */
 static void commit(struct core *core, raft_id other)
 {
     if (core->update.sequence != 0) {
@@ -85,7 +85,7 @@ static void test_a_server_joins_without_a_vote_and_is_given_one(void **state)
     assert_int_equal(core.update.commit_index, raft_last_index(core.raft));
     next = with_vote(&core, 4, true);
     assert_int_equal(try_change(&core, &next), RAFT_OK);
-    /* Three of four now. */
+    /* A quorum is now three of four voters. */
     commit(&core, 2);
     assert_true(core.update.commit_index < raft_last_index(core.raft));
     core_acknowledge(&core, 4, raft_last_index(core.raft), 0);
@@ -106,8 +106,9 @@ static void test_a_server_without_a_vote_does_not_count(void **state)
     core_deinit(&core);
 }
 
-/* Pattern: the id of a server that lost its disk comes back as a voter and has forgotten its votes;
- * a new voter that has nothing makes quorums larger and helps nobody. */
+/* A server must not be added directly as a voter. If it lost its disk and returns with the same ID,
+ * it has forgotten its votes. A voter with an empty log also enlarges the quorum without being able
+ * to help commit. */
 static void test_changes_that_skip_a_step_are_refused(void **state)
 {
     struct core core;
@@ -139,8 +140,9 @@ static void test_changes_that_skip_a_step_are_refused(void **state)
     core_deinit(&core);
 }
 
-/* Pattern: single-server changes of two leaders in different terms have disjoint quorums, unless
- * the later one has committed an entry of its term first (erratum of 2015). */
+/* Guards against a known Raft bug (the erratum of 2015): single-server changes by leaders of
+ * different terms can have disjoint quorums. The later leader must first commit an entry of its own
+ * term. */
 static void test_no_change_before_the_terms_first_commit(void **state)
 {
     struct core core;
@@ -185,8 +187,8 @@ static void test_changes_are_for_leaders_that_are_not_handing_over(void **state)
     core_deinit(&core);
 }
 
-/* Pattern: a leader that removes itself goes on counting its own vote, or leads for ever, or leaves
- * the others to wait for a time-out. */
+/* Guards against known Raft bugs: a leader that removes itself keeps counting its own vote, never
+ * steps down, or leaves the others to wait for an election timeout. */
 static void test_a_leader_that_removes_itself_steps_down_after_the_commit(void **state)
 {
     struct core core;
@@ -196,18 +198,19 @@ static void test_a_leader_that_removes_itself_steps_down_after_the_commit(void *
     take_out(&core, 1);
     assert_int_equal(core.update.role, RAFT_LEADER);
     commit(&core, 2);
-    /* Of 2 and 3 both are needed: its own disk does not count. */
+    /* Both 2 and 3 must acknowledge, because the leader's own log no longer counts. */
     assert_true(core.update.commit_index < raft_last_index(core.raft));
     assert_int_equal(core.update.role, RAFT_LEADER);
     core_acknowledge(&core, 3, raft_last_index(core.raft), 0);
     assert_int_equal(core.update.commit_index, raft_last_index(core.raft));
     assert_int_equal(core.update.role, RAFT_FOLLOWER);
-    /* The others learn that it is committed, and one of them is asked to take over. */
+    /* The leader tells the others that the change is committed, and asks one of them to take
+     * over. */
     assert_int_equal(core_sent(&core, RAFT_APPEND_REQUEST, 3)->commit_index,
                      raft_last_index(core.raft));
     assert_true(core_sent(&core, RAFT_TIMEOUT_NOW, 2) != NULL ||
                 core_sent(&core, RAFT_TIMEOUT_NOW, 3) != NULL);
-    /* And it never campaigns again. */
+    /* The removed server never starts an election again. */
     core_tick(&core, 4 * CORE_ELECTION_MS);
     core_tick(&core, 4 * CORE_ELECTION_MS);
     assert_int_equal(core.update.role, RAFT_FOLLOWER);
@@ -215,9 +218,10 @@ static void test_a_leader_that_removes_itself_steps_down_after_the_commit(void *
     core_deinit(&core);
 }
 
-/* Pattern: nobody can be elected any more. A leader of two that took itself out stopped before the
- * other one had that entry, and its log is ahead: it gives the other one no vote, and must lead
- * once more itself (4.2.2). */
+/* Guards against a known Raft bug that makes elections impossible (section 4.2.2). The leader of
+ * two servers removes itself, but loses leadership before the other server has that entry. Its log
+ * is now longer, so it will not vote for the other server. It must therefore stand for election
+ * once more. */
 static void test_a_server_that_took_itself_out_stands_until_that_is_committed(void **state)
 {
     struct core core;
@@ -245,7 +249,7 @@ static void test_a_server_that_took_itself_out_stands_until_that_is_committed(vo
     core_acknowledge(&core, 2, raft_last_index(core.raft), 0);
     assert_int_equal(core.update.commit_index, raft_last_index(core.raft));
     assert_int_equal(core.update.role, RAFT_FOLLOWER);
-    /* Now it is known to be committed. */
+    /* The server now knows that its removal is committed, so it stops starting elections. */
     core_tick(&core, 4 * CORE_ELECTION_MS);
     assert_int_equal(core.update.role, RAFT_FOLLOWER);
     core_deinit(&core);
@@ -282,7 +286,8 @@ static void test_a_removed_server_is_sent_nothing_and_not_listened_to(void **sta
     core_deinit(&core);
 }
 
-/* Pattern: a removed server that knows nothing of it disturbs the others with elections. */
+/* Guards against a known Raft bug: a server that does not know of its removal disrupts the others
+ * by starting elections. */
 static void test_a_removed_server_disturbs_nobody(void **state)
 {
     struct core core;
@@ -302,7 +307,8 @@ static void test_a_removed_server_disturbs_nobody(void **state)
     core_deinit(&core);
 }
 
-/* Peers keep what is known of them, and their windows, when others come and go. */
+/* The leader keeps the progress and send window of each follower when other servers are added or
+ * removed. */
 static void test_progress_of_the_others_survives_a_change(void **state)
 {
     struct core core;

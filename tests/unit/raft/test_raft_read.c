@@ -1,5 +1,5 @@
-/* Lease and ReadIndex (dissertation 6.4): no read misses what was acknowledged before it came in.
- */
+/* Tests lease reads and ReadIndex reads (Raft dissertation, section 6.4). A read must see every
+ * write that was acknowledged before the read arrived. */
 
 #include "tests/unit/support/raft_fixture.h"
 
@@ -13,7 +13,8 @@ static void expect_answer(const struct core *core, uint64_t token, int status, r
     assert_int_equal(core->update.reads[0].index, index);
 }
 
-/* Pattern: a read before the own term's first commit misses what earlier leaders acknowledged. */
+/* Guards against a known Raft bug: a leader serves a read before it has committed an entry of its
+ * own term, and so misses writes that earlier leaders acknowledged. */
 static void test_reads_wait_for_the_terms_first_commit(void **state)
 {
     struct core core;
@@ -25,7 +26,7 @@ static void test_reads_wait_for_the_terms_first_commit(void **state)
     core_read(&core, 5, false);
     assert_int_equal(core.update.read_count, 0);
     const uint64_t round = core_sent(&core, RAFT_APPEND_REQUEST, 2)->round;
-    /* Led, but the no-op is not there yet. */
+    /* Server 2 accepts the leader, but does not have the no-op entry yet. */
     core_acknowledge(&core, 2, 1, round);
     assert_int_equal(core.update.read_count, 0);
     assert_false(raft_lease_valid(core.raft, core.now_ms));
@@ -34,7 +35,8 @@ static void test_reads_wait_for_the_terms_first_commit(void **state)
     core_deinit(&core);
 }
 
-/* Pattern: a read is confirmed by an answer to a question that was older than it. */
+/* Guards against a known Raft bug: a read is confirmed by the response to a heartbeat that was sent
+ * before the read arrived. */
 static void test_quorum_read_waits_for_a_round_started_after_it(void **state)
 {
     struct core core;
@@ -57,7 +59,7 @@ static void test_quorum_read_waits_for_a_round_started_after_it(void **state)
     core_deinit(&core);
 }
 
-/* A refusal of the entries, too, says that the follower knows no later leader. */
+/* A follower that rejects the entries still confirms that it knows of no newer leader. */
 static void test_refusal_confirms_leadership(void **state)
 {
     struct core core;
@@ -100,7 +102,7 @@ static void test_reads_that_come_during_a_round_share_the_next(void **state)
     core_deinit(&core);
 }
 
-/* From when the round was started, not from when it was answered. */
+/* The lease starts when the heartbeat round is sent, not when the responses arrive. */
 static void test_lease_counts_from_the_start_of_the_round(void **state)
 {
     struct core core;
@@ -158,7 +160,7 @@ static void test_reads_fail_when_leadership_is_lost_or_absent(void **state)
     core_deinit(&core);
 }
 
-/* A paused leader wakes up: its first events may be reads. */
+/* When a paused leader resumes, it may receive reads before it processes any timer. */
 static void test_leader_that_was_stopped_serves_nothing(void **state)
 {
     struct core core;

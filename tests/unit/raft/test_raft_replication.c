@@ -1,5 +1,5 @@
-/* Replication and commitment, one test for each rule of the dissertation (3.5, 3.6.2, 3.8, 4.1,
- * 10.2) and for the faults that other implementations had. */
+/* Tests Raft log replication and commitment. There is a test for each rule in the Raft dissertation
+ * (sections 3.5, 3.6.2, 3.8, 4.1 and 10.2), and for bugs that other implementations have had. */
 
 #include "tests/unit/support/raft_fixture.h"
 
@@ -19,7 +19,7 @@ static struct raft_message from_leader(raft_id from, raft_term term, raft_index 
 
 /* --- leader --- */
 
-/* Pattern: figure 3.7 of the dissertation ("figure 8" of the paper). */
+/* Guards against the scenario in figure 3.7 of the dissertation (figure 8 of the Raft paper). */
 static void test_earlier_terms_entries_are_not_committed_by_counting(void **state)
 {
     struct core core;
@@ -49,7 +49,8 @@ static void test_leader_counts_itself_for_what_is_on_its_disk(void **state)
     core_persist(&core, noop);
     assert_int_equal(core.update.commit_index, 2);
     assert_int_equal(core.update.apply_index, 2);
-    /* A quorum without it commits, too; but it applies nothing before it is durable here. */
+    /* A quorum of followers can commit an entry without the leader's disk. The leader still does
+     * not apply the entry until it is durable locally. */
     core_propose(&core, 1);
     const uint64_t proposal = core.update.sequence;
     core_acknowledge(&core, 2, 3, 0);
@@ -78,7 +79,7 @@ static void test_followers_hear_of_a_commit_at_once(void **state)
         assert_int_equal(message->commit_index, 3);
         assert_int_equal(message->round, 0);
     }
-    /* Once. */
+    /* The notification is sent only once. */
     core_tick(&core, 1);
     assert_int_equal(core.update.message_count, 0);
     core_deinit(&core);
@@ -117,7 +118,7 @@ static void test_requests_are_cut_into_batches_and_stop_at_the_window(void **sta
         assert_int_equal(message->entry_count, CORE_BATCH_MAX);
     }
     assert_null(core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, CORE_INFLIGHT_MAX));
-    /* An acknowledgement of the second frees the first as well. */
+    /* Acknowledging the second request also frees the window slot of the first. */
     core_acknowledge(&core, 2, 10, 0);
     assert_int_equal(core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, 0)->prev_index, 14);
     assert_int_equal(core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, 1)->prev_index, 18);
@@ -146,18 +147,18 @@ static void test_refusal_makes_the_leader_probe_from_the_hint(void **state)
     core_propose(&core, 4);
     core_propose(&core, 4);
     core_propose(&core, 4);
-    /* The first was lost: the follower has entry 2 only. */
+    /* The first request was lost. The follower's log ends at entry 2, so it rejects the second. */
     core_receive(&core, refusal(2, 6, 2, 2));
     const struct raft_message *probe = core_sent(&core, RAFT_APPEND_REQUEST, 2);
     assert_int_equal(probe->prev_index, 2);
     assert_null(core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, 1));
-    /* The same of the third request comes late: the probe is out already. */
+    /* The rejection of the third request arrives after the probe was sent, and is ignored. */
     core_receive(&core, refusal(2, 10, 2, 2));
     assert_null(core_sent(&core, RAFT_APPEND_REQUEST, 2));
     core_acknowledge(&core, 2, 6, 0);
     assert_int_equal(core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, 0)->prev_index, 6);
     assert_int_equal(core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, 1)->prev_index, 10);
-    /* Later still, one for what has matched since. */
+    /* A late rejection of entries that the follower has accepted since is also ignored. */
     core_receive(&core, refusal(2, 6, 2, 2));
     assert_null(core_sent(&core, RAFT_APPEND_REQUEST, 2));
     core_deinit(&core);
@@ -168,7 +169,8 @@ static void test_whole_terms_are_skipped_on_both_sides(void **state)
     struct core core;
 
     (void)state;
-    /* The leader's side: nothing of its term 5 can match a follower at term 3 and below. */
+    /* The leader skips all its entries of term 5, which cannot match a follower whose hint is term
+     * 3. */
     core_init(&core,
               &(struct core_start){.servers = 3, .term = 5, .log = {1, 2, 2, 5, 5, 5, 5, 5, 5}});
     core_elect(&core);
@@ -176,7 +178,8 @@ static void test_whole_terms_are_skipped_on_both_sides(void **state)
     assert_int_equal(core_sent(&core, RAFT_APPEND_REQUEST, 2)->prev_index, 3);
     core_deinit(&core);
 
-    /* The follower's side: nothing of its terms 4 and above can match a leader at term 3. */
+    /* The follower skips all its entries of terms 4 and 5, which cannot match a leader's entry of
+     * term 3. */
     core_init(&core,
               &(struct core_start){.servers = 3, .term = 5, .log = {1, 2, 2, 4, 4, 5, 5, 5, 5}});
     core_append(&core, from_leader(2, 6, 8, 3, 0), NULL);
@@ -237,7 +240,7 @@ static void test_entries_are_acknowledged_when_durable_and_heartbeats_at_once(vo
     core_append(&core, from_leader(2, 1, 3, 1, 0), (raft_term[]){1, 0});
     const uint64_t second = core.update.sequence;
     assert_int_equal(core.update.message_count, 0);
-    /* A heartbeat is an answer to "do you follow me", with what is durable so far. */
+    /* The follower responds to a heartbeat immediately, and reports only what is durable so far. */
     struct raft_message beat = from_leader(2, 1, 4, 1, 0);
     beat.round = 9;
     core_append(&core, beat, NULL);
@@ -249,7 +252,7 @@ static void test_entries_are_acknowledged_when_durable_and_heartbeats_at_once(vo
     core_persist(&core, second);
     assert_int_equal(core_sent(&core, RAFT_APPEND_RESPONSE, 2)->match_index, 4);
     assert_int_equal(core_sent(&core, RAFT_APPEND_RESPONSE, 2)->round, 9);
-    /* A notice of the commit index is taken, and not answered. */
+    /* A message that only announces the commit index takes effect but gets no response. */
     beat.round = 0;
     beat.commit_index = 4;
     core_append(&core, beat, NULL);
@@ -258,7 +261,8 @@ static void test_entries_are_acknowledged_when_durable_and_heartbeats_at_once(vo
     core_deinit(&core);
 }
 
-/* Pattern: a duplicate or reordered request truncates what comes after its entries. */
+/* Guards against a known Raft bug: a duplicate or reordered request truncates the entries that
+ * follow its own. */
 static void test_late_requests_truncate_nothing(void **state)
 {
     struct core core;
@@ -293,7 +297,8 @@ static void test_conflict_is_replaced_from_where_it_begins(void **state)
     core_deinit(&core);
 }
 
-/* Pattern: the follower commits up to its last entry, which may be another leader's. */
+/* Guards against a known Raft bug: the follower commits up to its last entry, although that entry
+ * may come from a different leader. */
 static void test_follower_commits_no_further_than_it_has_verified(void **state)
 {
     struct core core;
@@ -307,7 +312,7 @@ static void test_follower_commits_no_further_than_it_has_verified(void **state)
     core_deinit(&core);
 }
 
-/* Pattern: applied beyond what is on disk. */
+/* Guards against a known Raft bug: entries are applied before they are on disk. */
 static void test_nothing_is_applied_before_it_is_durable(void **state)
 {
     struct core core;
@@ -322,9 +327,9 @@ static void test_nothing_is_applied_before_it_is_durable(void **state)
     core_deinit(&core);
 }
 
-/* Pattern: the completion of an old write acknowledges a newer entry at the same index. Here the
- * entry comes back as it was: the first write has it on disk, but the second one, still on its way,
- * removes it, so only the third one counts. */
+/* Guards against a known Raft bug: the completion of an old write acknowledges a newer entry at the
+ * same index. In this test, the first write stores an entry, the second replaces it, and the third
+ * restores the original. The entry is durable only when the third write has completed. */
 static void test_old_writes_do_not_vouch_for_entries_truncated_since(void **state)
 {
     struct core core;
@@ -371,7 +376,7 @@ static void test_more_writes_under_way_than_are_told_apart(void **state)
     core_deinit(&core);
 }
 
-/* What no leader of this cluster sends is refused, whoever sends it, and changes nothing. */
+/* A request that no correct leader could send must be rejected, and must not change any state. */
 static void test_contradictions_are_refused_without_a_change(void **state)
 {
     static const struct {
@@ -417,9 +422,9 @@ static void test_contradictions_are_refused_without_a_change(void **state)
     }
 }
 
-/* Symptom: an assertion, by bytes from the network: the request begins in what is compacted, has
- * another entry where that ends, and goes on behind our last one with a lower term than that has.
- */
+/* Regression test: a message from the network triggered an assertion. The request started in the
+ * compacted part of the log and conflicted with the last compacted entry. It then appended an entry
+ * with a lower term than that of the follower's last entry. */
 static void test_contradiction_where_the_log_was_compacted_is_refused(void **state)
 {
     struct core core;
@@ -456,7 +461,8 @@ static void test_deposed_leader_keeps_its_log(void **state)
 
 /* --- configurations --- */
 
-/* Patterns: a configuration that counts from its commit on; one that stays when it is truncated. */
+/* Guards against two known Raft bugs: a configuration takes effect only once it is committed, and a
+ * configuration stays in effect after its entry was truncated. */
 static void test_configuration_counts_from_its_append_until_it_is_truncated(void **state)
 {
     struct core core;

@@ -1,4 +1,4 @@
-/* Compaction and snapshots (dissertation 5.1 to 5.3). */
+/* Tests log compaction and snapshots in the Raft core (Raft dissertation, sections 5.1 to 5.3). */
 
 #include "tests/unit/support/raft_fixture.h"
 
@@ -44,7 +44,7 @@ static struct raft_message snapshot_request(raft_term term, raft_index index, ra
 
 /* --- the leader --- */
 
-/* A leader whose log begins behind `compacted`. */
+/* Sets up a leader whose log is compacted up to and including the index `compacted`. */
 static void lead_compacted(struct core *core, raft_index compacted)
 {
     core_init(core, &(struct core_start){.servers = 3, .term = 2, .log = {1, 1, 1, 2, 2}});
@@ -63,7 +63,8 @@ static void refuse(struct core *core, raft_id from, raft_index refused, raft_ind
                                              .hint_term = hint == 0 ? 0 : 1});
 }
 
-/* Brings server 3, which is new, to where only the snapshot helps. */
+/* Adds server 4 as a non-voter. It rejects append requests until the leader reaches the start of
+ * its log and has to use a snapshot. */
 static void need_snapshot(struct core *core)
 {
     struct raft_configuration next = *raft_configuration(core->raft);
@@ -114,7 +115,7 @@ static void test_the_whole_log_can_be_compacted(void **state)
     core_deinit(&core);
 }
 
-/* It would take longer than leadership may be in the balance. */
+/* Fetching a snapshot would take longer than a leadership transfer is allowed to last. */
 static void test_who_needs_a_snapshot_first_is_not_handed_leadership(void **state)
 {
     const raft_id other = 3;
@@ -153,7 +154,8 @@ static void test_a_follower_that_needs_what_is_compacted_is_asked_to_fetch(void 
     core_deinit(&core);
 }
 
-/* Pattern: a follower in state snapshot never times out; nobody asks it again. */
+/* Guards against a known Raft bug: the leader never repeats a lost snapshot request, so the
+ * follower waits forever. */
 static void test_the_request_to_fetch_is_repeated_and_heartbeats_go_on(void **state)
 {
     struct core core;
@@ -183,7 +185,7 @@ static void test_a_follower_that_has_installed_goes_on_with_the_log(void **state
     (void)state;
     lead_compacted(&core, 4);
     need_snapshot(&core);
-    core_acknowledge(&core, 4, 2, 0); /* Late, from before: still out of reach. */
+    core_acknowledge(&core, 4, 2, 0); /* This late response is for an index that is compacted. */
     assert_null(core_sent(&core, RAFT_APPEND_REQUEST, 4));
     core_acknowledge(&core, 4, 5, 0);
     const struct raft_message *message = core_sent(&core, RAFT_APPEND_REQUEST, 4);
@@ -193,7 +195,8 @@ static void test_a_follower_that_has_installed_goes_on_with_the_log(void **state
     core_deinit(&core);
 }
 
-/* Pattern: the log is compacted while the snapshot is on its way: the follower needs the next. */
+/* Guards against a known Raft bug: the leader compacts its log while a snapshot is in transit, and
+ * fails to notice that the follower now needs a newer one. */
 static void test_compaction_during_a_fetch_asks_for_a_newer_one(void **state)
 {
     struct core core;
@@ -223,8 +226,8 @@ static void test_compaction_during_a_fetch_asks_for_a_newer_one(void **state)
 
 static const struct core_start follower = {.servers = 3, .term = 2, .log = {1, 1, 2}};
 
-/* Else a crash could leave a snapshot and no term: that is what a server looks like whose log is
- * lost, and it would not start again. */
+/* Otherwise a crash could leave a snapshot without a stored term. That looks like a lost log, and
+ * the server would refuse to start. */
 static void test_nothing_is_fetched_before_the_term_is_durable(void **state)
 {
     struct core core;
@@ -299,7 +302,8 @@ static void test_a_snapshot_ahead_of_the_log_replaces_it(void **state)
     core_deinit(&core);
 }
 
-/* Pattern: the completion of a write from before the reset vouches for entries after it. */
+/* Guards against a known Raft bug: a write from before the log reset completes, and entries
+ * appended after the reset are wrongly considered durable. */
 static void test_writes_from_before_the_reset_vouch_for_nothing(void **state)
 {
     struct core core;
@@ -310,7 +314,7 @@ static void test_writes_from_before_the_reset_vouch_for_nothing(void **state)
     append(&core, 4, 3, 2, 0, (raft_term[]){3, 3, 3, 3, 3, 3, 3, 3, 0});
     const uint64_t old_sequence = core.update.sequence;
     assert_int_equal(raft_last_index(core.raft), 11);
-    /* Another leader, whose snapshot contradicts all that. */
+    /* A new leader sends a snapshot that conflicts with those entries. */
     core_receive(&core, (struct raft_message){.type = RAFT_SNAPSHOT_REQUEST,
                                               .from = 3,
                                               .term = 6,
@@ -331,7 +335,8 @@ static void test_writes_from_before_the_reset_vouch_for_nothing(void **state)
     core_deinit(&core);
 }
 
-/* Pattern: a late or duplicate snapshot truncates entries that have matched since. */
+/* Guards against a known Raft bug: a late or duplicate snapshot truncates entries that the follower
+ * has accepted in the meantime. */
 static void test_a_late_snapshot_changes_nothing(void **state)
 {
     struct core core;
@@ -372,7 +377,7 @@ static void test_entries_behind_a_snapshot_that_fits_are_kept(void **state)
     core_deinit(&core);
 }
 
-/* A follower of term 2 that was given configuration `servers` as entry 4 by its leader. */
+/* Sets up a follower in term 2 whose entry 4 is a configuration with `servers` servers. */
 static void follow_with_configuration(struct core *core, size_t servers)
 {
     uint8_t bytes[RAFT_CONFIGURATION_BYTES_MAX];
@@ -396,8 +401,8 @@ static void follow_with_configuration(struct core *core, size_t servers)
     assert_int_equal(raft_configuration(core->raft)->count, servers);
 }
 
-/* Pattern: a stale, uncommitted configuration of a high index outlives the snapshot: disjoint
- * quorums. */
+/* Guards against a known Raft bug: a stale, uncommitted configuration with a higher index survives
+ * the installation of a snapshot, which leads to disjoint quorums. */
 static void test_a_reset_drops_an_uncommitted_configuration(void **state)
 {
     struct core core;
@@ -418,8 +423,8 @@ static void test_a_reset_drops_an_uncommitted_configuration(void **state)
     core_deinit(&core);
 }
 
-/* Pattern: the configuration is lost, because only the snapshot had it, when a later one is rolled
- * back. */
+/* Guards against a known Raft bug: a configuration is rolled back, and the previous one is lost
+ * because it existed only in the snapshot. */
 static void test_a_rolled_back_configuration_gives_way_to_the_snapshots(void **state)
 {
     struct core core;
@@ -447,7 +452,7 @@ static void test_the_configuration_for_a_snapshot_is_that_of_its_index(void **st
 
     (void)state;
     follow_with_configuration(&core, 4);
-    assert_null(raft_configuration_at(core.raft, 4)); /* Not committed. */
+    assert_null(raft_configuration_at(core.raft, 4)); /* Entry 4 is not committed yet. */
     append(&core, 2, 4, 2, 4, NULL);
     assert_int_equal(raft_configuration_at(core.raft, 4)->count, 4);
     assert_int_equal(raft_configuration_at(core.raft, 3)->count, 3);
@@ -486,7 +491,8 @@ static void test_what_cannot_be_a_snapshot_is_refused(void **state)
     }
 }
 
-/* Pattern: a candidate rejects the snapshot, and nobody ever leads. */
+/* Guards against a known Raft bug: a candidate rejects the snapshot, and no leader is ever
+ * elected. */
 static void test_a_candidate_takes_a_snapshot_and_follows(void **state)
 {
     struct core core;
@@ -503,8 +509,8 @@ static void test_a_candidate_takes_a_snapshot_and_follows(void **state)
     core_deinit(&core);
 }
 
-/* Symptom: a server learns by a snapshot that it has a vote, and never stands for election, since
- * its timer had ended when it had none and heard nobody. */
+/* Regression test: a server learned from a snapshot that it was a voter, but never stood for
+ * election. Its election timer had stopped while it was a non-voter without a leader. */
 static void test_who_is_given_a_vote_by_a_snapshot_waits_for_a_leader(void **state)
 {
     struct core core;

@@ -1,5 +1,5 @@
-/* A process that appends and tells each durable write is killed at random moments: whatever it told
- * is there. */
+/* Kills a process at random times while it appends to a write-ahead log. Every write that the
+ * process reported as durable must survive. */
 
 #include <signal.h>
 #include <sys/wait.h>
@@ -11,7 +11,8 @@ enum { ROUNDS = 50 };
 
 static int report_fd;
 
-/* Writer thread of the child: one number per line would be read back torn; eight bytes are not. */
+/* Reports a durable write to the parent. Runs in the child's writer thread. The report is eight
+ * binary bytes, because the parent could read a line of text only partially. */
 static void report_durable(void *context, uint64_t sequence)
 {
     test_on_durable(context, sequence);
@@ -20,8 +21,8 @@ static void report_durable(void *context, uint64_t sequence)
     }
 }
 
-/* Appends one entry a write for ever, in bursts; each fifth write truncates and rewrites what the
- * one before it wrote, so that the kill also hits truncations. */
+/* Appends one entry per write, in bursts, until the process is killed. Every fifth write also
+ * truncates and rewrites the previous entry, so that some kills interrupt a truncation. */
 static void child_run(int fd)
 {
     struct test_log log;
@@ -33,7 +34,7 @@ static void child_run(int fd)
         _exit(2);
     }
     raft_index base = log.state.last_index;
-    /* The parent learns where this round begins. */
+    /* Tell the parent the index at which this round starts. */
     if (write(fd, &base, sizeof(base)) != (ssize_t)sizeof(base)) {
         _exit(3);
     }
@@ -69,7 +70,9 @@ static void test_everything_told_durable_survives_being_killed(void **state)
         uint64_t durable = 0;
         uint64_t value;
         assert_int_equal(read(pipes[0], &base, sizeof(base)), (ssize_t)sizeof(base));
-        if (round % 2 == 0) { /* Also on a slow disk some are killed with something on it. */
+        /* Wait for the first durable write, so that some rounds have data to check even on a slow
+         * disk. */
+        if (round % 2 == 0) {
             assert_int_equal(read(pipes[0], &durable, sizeof(durable)), (ssize_t)sizeof(durable));
         }
         (void)usleep((useconds_t)(rand_r(&seed) % 8000));
@@ -91,7 +94,7 @@ static void test_everything_told_durable_survives_being_killed(void **state)
                      log.state.last_index, base + durable);
         }
         test_log_check_range(&log, log.state.first_index, log.state.last_index, 1);
-        if (round % 4 == 3) { /* Bounds the test's time. */
+        if (round % 4 == 3) { /* Trim the log to keep the test fast. */
             assert_int_equal(test_log_trim(&log, log.state.last_index), WAL_OK);
         }
         test_log_close(&log);

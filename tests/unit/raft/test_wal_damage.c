@@ -1,9 +1,10 @@
-/* What recovery makes of damage: a torn tail is cut, and everything acknowledged before it is
- * there; damage before the tail is refused, with file and offset, and never silently dropped. */
+/* Tests how recovery handles a damaged write-ahead log. It must discard a torn write at the end and
+ * keep everything that was acknowledged before it. Damage anywhere else must never be dropped
+ * silently: opening the log must fail with the file name and offset. */
 
 #include "tests/unit/support/wal_fixture.h"
 
-/* Damaged files are opened some thousands of times: without waiting for a real disk. */
+/* Skips the sync, because these tests open damaged logs thousands of times. */
 static int no_sync(void *context, int fd)
 {
     (void)context;
@@ -22,16 +23,17 @@ static int setup(void **state)
 static void init(struct test_log *log)
 {
     test_log_init(log);
-    /* No mark but where a test asks for one: the state is that of a crash while busy. */
+    /* Do not write an idle mark (the empty batch that follows a period without writes) unless a
+     * test asks for one. The files then look as if the server had crashed under load. */
     log->options.idle_ms = 3600 * 1000;
     log->options.segment_bytes = WAL_SEGMENT_BYTES_MIN;
 }
 
-/* Where the batches of a segment end, mark included. */
+/* The end offset of each batch in a segment, including the batch's commit mark. */
 struct layout {
     size_t count;
     uint64_t ends[64];
-    raft_index last[64]; /* of the log after the batch */
+    raft_index last[64]; /* last index of the log after each batch */
 };
 
 static struct layout layout_of(const struct test_bytes *file)
@@ -59,8 +61,8 @@ static raft_index last_at(const struct layout *layout, uint64_t offset)
     return last;
 }
 
-/* Opens, checks that exactly entries 1..last of term 1 are there, that the log takes more, and that
- * the result survives another restart. */
+/* Opens the log and checks that it contains exactly the entries 1..last of term 1. Also checks that
+ * it accepts more entries, and that these survive another restart. */
 static void check_recovers(const char *what, size_t where, raft_index last)
 {
     struct test_log log;
@@ -100,7 +102,7 @@ static void check_refused(const char *what, size_t where, uint64_t id)
     }
 }
 
-/* A log of one segment with five batches, as a crash finds it. */
+/* Returns the image that a crash would leave of a log with one segment and five batches. */
 static struct test_image make_small(void)
 {
     struct test_log log;
@@ -131,7 +133,8 @@ static void test_a_file_cut_at_any_byte_keeps_every_whole_batch(void **state)
     test_image_free(&image);
 }
 
-/* As a power cut leaves it: the file has its size, what was not synced is zero. */
+/* After a power failure, a file can have its full size but contain zeros in place of unsynced
+ * data. */
 static void test_a_tail_zeroed_from_any_byte_keeps_every_whole_batch(void **state)
 {
     (void)state;
@@ -143,7 +146,7 @@ static void test_a_tail_zeroed_from_any_byte_keeps_every_whole_batch(void **stat
         memcpy(torn.files[0].data, image.files[0].data, image.files[0].size);
         memset(torn.files[0].data + cut, 0, image.files[0].size - cut);
         test_image_put(&torn);
-        /* A record may end in zeros of its own, so a few bytes less can still be whole. */
+        /* A record may itself end in zeros, so zeroing its last few bytes can leave it intact. */
         size_t whole = cut;
         while (whole < layout.ends[4] && image.files[0].data[whole] == 0) {
             whole++;
@@ -154,8 +157,9 @@ static void test_a_tail_zeroed_from_any_byte_keeps_every_whole_batch(void **stat
     test_image_free(&image);
 }
 
-/* Sectors of one batch reach the disk in any order: each alone may be missing, and what follows in
- * the same batch, its mark included, is no proof. Nor does it come back after the next batch. */
+/* The sectors of a batch can reach the disk in any order, so any one of them may be missing. Later
+ * parts of the same batch, including its commit mark, do not prove that it was synced. The
+ * discarded batch must not reappear after the next batch is written. */
 static void test_a_batch_with_any_hole_was_never_acknowledged(void **state)
 {
     (void)state;
@@ -210,7 +214,8 @@ static void test_a_flip_before_the_last_batch_is_refused(void **state)
     test_image_free(&image);
 }
 
-/* What a disk does that writes or reads in the wrong place: each block is sound in itself. */
+/* Simulates a disk that reads or writes at the wrong location. The contents of each block stay
+ * intact. */
 static void swap_blocks(uint8_t *a, uint8_t *b, size_t size)
 {
     for (size_t i = 0; i < size; i++) {
@@ -254,7 +259,7 @@ static void test_a_flip_in_a_header_is_refused(void **state)
         test_image_put(&image);
         init(&log);
         int rc = test_log_open(&log);
-        /* The version's bytes look like a newer one's. */
+        /* A flipped bit in the version field looks like a newer format. */
         assert_true(rc == WAL_ECORRUPT || (rc == WAL_EFORMAT && at >= 8 && at < 12));
         assert_non_null(strstr(log.message, "0000000000000001.wal"));
         image.files[0].data[at] ^= 0x10;
@@ -262,8 +267,8 @@ static void test_a_flip_in_a_header_is_refused(void **state)
     test_image_free(&image);
 }
 
-/* After a silence or an orderly stop the last batch is known to be synced: damage there is damage.
- */
+/* After an idle period or a graceful shutdown, an idle mark proves that the last batch was synced.
+ * Damage in that batch must then be reported as corruption, not discarded as a torn write. */
 static void test_a_marked_last_batch_is_not_taken_for_torn(void **state)
 {
     (void)state;
@@ -278,7 +283,7 @@ static void test_a_marked_last_batch_is_not_taken_for_torn(void **state)
     assert_int_equal(layout.count, 3);
     assert_int_equal(layout.ends[2] - layout.ends[1], WAL_RECORD_BYTES);
     flip_all(&image, 1, layout.ends[0], layout.ends[1], 0, true);
-    /* The mark itself holds nothing. */
+    /* The idle mark contains no entries, so damage to it loses nothing. */
     flip_all(&image, 1, layout.ends[1], layout.ends[2], 4, false);
     test_image_free(&image);
 }
@@ -306,7 +311,8 @@ static void test_the_mark_is_written_after_a_silence(void **state)
     test_log_close(&log);
 }
 
-/* The mark is not synced by itself: it may be lost while a part of the next batch is there. */
+/* The idle mark gets no sync of its own, so it can be lost while part of the next batch
+ * survives. */
 static void test_a_lost_mark_before_a_torn_batch_is_no_damage(void **state)
 {
     (void)state;
@@ -314,7 +320,7 @@ static void test_a_lost_mark_before_a_torn_batch_is_no_damage(void **state)
     init(&log);
     test_log_open_ok(&log);
     test_log_batch(&log, 1, 2, 1);
-    test_log_close(&log); /* Writes the mark. */
+    test_log_close(&log); /* Closing writes the idle mark. */
     test_log_open_ok(&log);
     test_log_batch(&log, 3, 4, 1);
     struct test_image image = test_image_take();
@@ -359,7 +365,7 @@ static void test_a_flip_in_a_middle_segment_is_refused(void **state)
     uint64_t ids[] = {1, 2, image.last_id - 1};
     for (size_t i = 0; i < 3; i++) {
         struct layout layout = layout_of(&image.files[ids[i] - 1]);
-        /* The first batch, and the last one with the seal. */
+        /* Damage the first batch, and then the last batch together with the seal. */
         flip_all(&image, ids[i], WAL_FIRST_OFFSET, layout.ends[0], 0, true);
         flip_all(&image, ids[i], layout.ends[layout.count - 2],
                  layout.ends[layout.count - 1] + WAL_RECORD_BYTES, 0, true);
@@ -372,7 +378,8 @@ static void test_a_missing_segment_is_refused(void **state)
     (void)state;
     struct test_image image = make_large();
     char path[TEST_PATH_BYTES_MAX];
-    /* All but the first, which may have been trimmed: its entries are the snapshot's business. */
+    /* Any missing segment is an error, except the first one. That one may have been trimmed after a
+     * snapshot. */
     for (uint64_t id = 2; id <= image.last_id; id++) {
         test_image_put(&image);
         test_file_path(id, path);
@@ -421,7 +428,7 @@ static void test_a_duplicated_segment_is_refused(void **state)
     test_image_free(&image);
 }
 
-/* A whole segment of another log, with the right id, does not continue this one. */
+/* An intact segment from another log must be rejected, even if it has the expected ID. */
 static void test_a_segment_of_another_log_is_refused(void **state)
 {
     (void)state;
@@ -442,7 +449,7 @@ static void test_a_segment_of_another_log_is_refused(void **state)
     test_image_free(&image);
 }
 
-/* The stop between making a segment and sealing the one before it. */
+/* The server stops after it has created a segment, but before it has sealed the previous one. */
 static void test_a_stop_amid_a_roll_is_finished_by_recovery(void **state)
 {
     (void)state;
@@ -462,7 +469,7 @@ static void test_a_stop_amid_a_roll_is_finished_by_recovery(void **state)
         check_recovers("torn seal", cut, expected);
         free(copy.data);
     }
-    /* But an acknowledged batch before that seal must not be missing with it. */
+    /* If an acknowledged batch is missing along with the seal, recovery must fail. */
     struct test_bytes copy = {malloc(before->size), before->size};
     memcpy(copy.data, before->data, before->size);
     size_t from = layout.ends[layout.count - 2];
@@ -493,7 +500,7 @@ static void test_a_newer_format_is_refused(void **state)
     test_image_free(&image);
 }
 
-/* Damage that appears while the log is open is found when the entry is read. */
+/* Damage that occurs while the log is open is detected when the entry is read. */
 static void test_an_entry_damaged_behind_our_back_is_not_returned(void **state)
 {
     (void)state;

@@ -1,5 +1,6 @@
-/* System calls that fail: a failed sync or write is final and loses nothing acknowledged; a full
- * disk is waited out, and leaves room for votes. */
+/* Tests the write-ahead log when system calls fail. A failed sync or write stops the log
+ * permanently but loses nothing that was acknowledged. When the disk is full, the log waits for
+ * free space and can still store votes. */
 
 #include <stdatomic.h>
 
@@ -17,7 +18,8 @@ enum call {
     CALL_OPEN_OLD
 };
 
-/* Which call fails: the `countdown`th from now on, or every one while `always`. */
+/* The fault to inject. The `countdown`-th call of type `call` fails, or every such call if `always`
+ * is set. */
 static struct {
     atomic_int call;
     atomic_int error;
@@ -26,7 +28,7 @@ static struct {
     atomic_int hits;
     atomic_int short_writes;
     atomic_int trace_size;
-    _Atomic char trace[256]; /* a letter for each call, in order */
+    _Atomic char trace[256]; /* one letter for each call made, in order */
 } fault;
 
 static int fault_hit(enum call call)
@@ -63,7 +65,7 @@ static ssize_t fault_pwritev(void *context, int fd, const struct iovec *iov, int
         return error;
     }
     if (atomic_load(&fault.short_writes) != 0) {
-        /* As much as one signal in the wrong moment lets through. */
+        /* Simulate signals: fail with EINTR, or write only part of the data. */
         if (atomic_fetch_add(&fault.short_writes, 1) % 3 == 0) {
             return -EINTR;
         }
@@ -104,7 +106,8 @@ static int fault_unlink(void *context, int dir_fd, const char *name)
     return error != 0 ? error : wal_files_default.unlink(context, dir_fd, name);
 }
 
-/* Traced only where they are the subject: what is made is made durable by the calls behind it. */
+/* An open is traced only when a test injects faults into it. It does not affect durability, which
+ * depends on the calls that follow it. */
 static int fault_open(void *context, int dir_fd, const char *name, enum wal_file_mode mode)
 {
     enum call call = mode == WAL_FILE_CREATE ? CALL_OPEN : CALL_OPEN_OLD;
@@ -135,8 +138,9 @@ static void init(struct test_log *log)
     log->options.segment_bytes = WAL_SEGMENT_BYTES_MIN;
 }
 
-/* The Nth call fails, for every N until a run passes untouched. Whatever was acknowledged before is
- * there afterwards; after the failure the log takes nothing. */
+/* Makes the Nth call of a type fail, for each N, until a run completes without reaching the fault.
+ * Checks that the log rejects writes after the failure, and that all acknowledged entries survive a
+ * restart. */
 static void every_nth(enum call call, int error)
 {
     bool touched = true;
@@ -223,7 +227,8 @@ static void test_the_nth_unlink_fails(void **state)
     every_nth(CALL_UNLINK, EACCES);
 }
 
-/* ENOSPC from a sync means that data was dropped (delayed allocation, network disks): final too. */
+/* ENOSPC from a sync means that data was dropped, which can happen with delayed allocation or on
+ * network disks. It must stop the log like any other sync failure. */
 static void test_a_sync_that_finds_the_disk_full_is_final(void **state)
 {
     (void)state;
@@ -257,8 +262,9 @@ static void test_short_and_interrupted_writes_are_completed(void **state)
     test_log_close(&log);
 }
 
-/* The host hears of it when the spare cannot be made, while the current segment still has room:
- * votes go on being stored, and everything does when space is back. */
+/* The log reports a full disk as soon as it cannot create the spare segment, while the current
+ * segment still has space. It keeps storing votes, and returns to normal once space is
+ * available. */
 static void test_a_full_disk_shows_early_and_is_waited_out(void **state)
 {
     (void)state;
@@ -268,7 +274,7 @@ static void test_a_full_disk_shows_early_and_is_waited_out(void **state)
     test_log_batch(&log, 1, 2, 1);
     fault_set(CALL_ALLOCATE, ENOSPC, 0);
     raft_index next = 3;
-    while (test_last_id() == 1) { /* Until the spare is in use. */
+    while (test_last_id() == 1) { /* Write until the spare segment is in use. */
         test_log_batch(&log, next, 2, 1);
         next += 2;
     }
@@ -287,8 +293,8 @@ static void test_a_full_disk_shows_early_and_is_waited_out(void **state)
     test_log_close(&log);
 }
 
-/* A crowd of clients took all descriptors in the moment in which a segment was full: that used to
- * end the process, though there was room and the crowd would go. */
+/* Regression test: clients had used up all file descriptors just as a segment filled up. The
+ * process exited, although the disk had space and the shortage was temporary. */
 static void test_a_lack_of_descriptors_is_waited_out(void **state)
 {
     (void)state;
@@ -301,14 +307,14 @@ static void test_a_lack_of_descriptors_is_waited_out(void **state)
         test_log_batch(&log, 1, 2, 1);
         fault_set(CALL_OPEN, errors[i], 0);
         raft_index next = 3;
-        while (test_last_id() == 1) { /* Until the spare is in use. */
+        while (test_last_id() == 1) { /* Write until the spare segment is in use. */
             test_log_batch(&log, next, 2, 1);
             next += 2;
         }
-        test_log_batch(&log, next, 2, 1); /* There is room: nothing is refused. */
+        test_log_batch(&log, next, 2, 1); /* The segment still has space, so this succeeds. */
         next += 2;
         assert_int_equal(log.full_count, 0);
-        for (int k = 0; k < 3; k++) { /* More than what is left of the last segment. */
+        for (int k = 0; k < 3; k++) { /* Write more than the last segment has space for. */
             assert_int_equal(test_log_write(&log, 0, next, 20, 1), WAL_OK);
             next += 20;
         }
@@ -325,7 +331,8 @@ static void test_a_lack_of_descriptors_is_waited_out(void **state)
     }
 }
 
-/* An old entry that a follower needed ended the process when the clients had all descriptors. */
+/* Regression test: the process exited when a follower needed an old entry while clients had used up
+ * all file descriptors. */
 static void test_an_old_entry_is_read_when_there_is_a_descriptor_again(void **state)
 {
     (void)state;
@@ -333,10 +340,10 @@ static void test_an_old_entry_is_read_when_there_is_a_descriptor_again(void **st
     struct test_log log;
     struct raft_entry entry;
     raft_index next = 1;
-    raft_index second = 0; /* an index of the second segment */
+    raft_index second = 0; /* index of an entry in the second segment */
 
     init(&log);
-    log.options.cache_bytes = 1; /* What is durable is read from its file. */
+    log.options.cache_bytes = 1; /* Force durable entries to be read from disk. */
     test_log_open_ok(&log);
     while (test_last_id() < 3) {
         test_log_batch(&log, next, 2, 1);
@@ -348,7 +355,7 @@ static void test_an_old_entry_is_read_when_there_is_a_descriptor_again(void **st
     for (size_t i = 0; i < 3; i++) {
         assert_int_equal(wal_entry(log.wal, 1, &entry), WAL_OK);
         fault_set(CALL_OPEN_OLD, errors[i], 0);
-        assert_int_equal(wal_entry(log.wal, 2, &entry), WAL_OK); /* It is open. */
+        assert_int_equal(wal_entry(log.wal, 2, &entry), WAL_OK); /* This segment is already open. */
         assert_int_equal(wal_entry(log.wal, second, &entry), WAL_EAGAIN);
         assert_int_equal(wal_entry(log.wal, 1, &entry), WAL_EAGAIN);
         fault_set(CALL_OPEN_OLD, EIO, 0);
@@ -359,17 +366,17 @@ static void test_an_old_entry_is_read_when_there_is_a_descriptor_again(void **st
     test_log_close(&log);
 }
 
-/* Fills until nothing is acknowledged any more. Returns the next index. */
+/* Simulates a full disk and writes until the log stops acknowledging. Returns the next index. */
 static raft_index fill(struct test_log *log)
 {
-    test_log_batch(log, 1, 2, 1); /* By now there is a spare. */
+    test_log_batch(log, 1, 2, 1); /* After this batch, the spare segment exists. */
     fault_set(CALL_ALLOCATE, ENOSPC, 0);
     raft_index next = 3;
     while (test_last_id() == 1) {
         test_log_batch(log, next, 2, 1);
         next += 2;
     }
-    /* More than what is left of the last segment. */
+    /* Write more than the last segment has space for. */
     for (int i = 0; i < 3; i++) {
         assert_int_equal(test_log_write(log, 0, next, 20, 1), WAL_OK);
         next += 20;
@@ -386,7 +393,7 @@ static void test_what_waits_for_space_is_written_when_there_is_some(void **state
     test_log_open_ok(&log);
     raft_index next = fill(&log);
     assert_true(wal_pending_bytes(log.wal) > 0);
-    test_log_check_range(&log, 1, next - 1, 1); /* Reads go on. */
+    test_log_check_range(&log, 1, next - 1, 1); /* Reads still work. */
     fault_set(CALL_NONE, 0, 1);
     test_log_wait(&log);
     assert_false(test_log_failed(&log));
@@ -434,7 +441,7 @@ static void test_closing_while_the_disk_is_full_gives_up_what_waits(void **state
     test_log_close(&log);
 }
 
-/* Copy-on-write file systems can be full in spite of the preallocation. */
+/* On a copy-on-write file system, a write can fail with ENOSPC despite preallocation. */
 static void test_a_write_that_finds_the_disk_full_is_repeated(void **state)
 {
     (void)state;
@@ -455,7 +462,7 @@ static void test_a_write_that_finds_the_disk_full_is_repeated(void **state)
     test_log_close(&log);
 }
 
-/* The calls since the last time, as text. */
+/* Returns the system calls made since the last call of this function, one letter each. */
 static const char *traced(char *out)
 {
     int size = atomic_exchange(&fault.trace_size, 0);
@@ -467,8 +474,9 @@ static const char *traced(char *out)
     return out;
 }
 
-/* Durability in one glance: write, sync, sync the folder after rename and deletion, only then go
- * on. W write, S sync, A preallocate, R rename, U unlink, D sync of the folder. */
+/* Checks the order of system calls that durability depends on. Each write must be followed by a
+ * sync, and each rename or deletion by a directory sync, before the log continues. The letters are
+ * W (write), S (sync), A (preallocate), R (rename), U (unlink) and D (directory sync). */
 static void test_calls_are_made_in_the_order_that_survives_a_power_cut(void **state)
 {
     (void)state;
@@ -478,7 +486,8 @@ static void test_calls_are_made_in_the_order_that_survives_a_power_cut(void **st
     (void)traced(trace);
     test_log_open_ok(&log);
     test_log_batch(&log, 1, 1, 1);
-    /* The first segment; the spare; the batch. (The spare's old name is unlinked first.) */
+    /* The log creates the first segment (UAS, WSRD), creates the spare segment (UAS) and writes the
+     * batch (WS). Creating a spare starts by unlinking any old one. */
     assert_string_equal(traced(trace), "UAS"
                                        "WSRD"
                                        "UAS"
@@ -487,8 +496,9 @@ static void test_calls_are_made_in_the_order_that_survives_a_power_cut(void **st
     test_log_wait(&log);
     test_log_batch(&log, 22, 5, 1);
     test_log_close(&log);
-    /* A batch; then the new segment's header, name and folder, the seal of the old one, and only
-     * now the batch; a new spare; the closing mark. */
+    /* The lines below are: a batch; the header, rename and directory sync of the new segment; the
+     * seal of the old segment; the next batch; a new spare segment; and the mark written at
+     * close. */
     assert_string_equal(traced(trace), "WS"
                                        "WSRD"
                                        "WS"

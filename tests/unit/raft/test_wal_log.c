@@ -1,4 +1,5 @@
-/* The log on disk as its users see it: what was written is read back, now and after a restart. */
+/* Tests the write-ahead log through its public interface. Whatever is written must be readable,
+ * both immediately and after a restart. */
 
 #include "tests/unit/support/wal_fixture.h"
 
@@ -24,7 +25,8 @@ static void test_a_new_log_is_empty(void **state)
     test_log_close(&log);
 }
 
-/* Read at once, when durable, when out of the window, and after a restart. */
+/* Reads entries right after the write, once they are durable, after they have left the cache, and
+ * after a restart. */
 static void test_entries_read_back_before_and_after_a_restart(void **state)
 {
     (void)state;
@@ -80,7 +82,8 @@ static void test_many_small_writes_over_many_segments_survive_restarts(void **st
     assert_true(test_segment_count() > 10);
 }
 
-/* The writer rolls early for what does not fit, and makes a larger segment for what never does. */
+/* If a write does not fit into the current segment, the writer starts a new one early. If it
+ * exceeds the segment size, the writer creates a larger segment. */
 static void test_a_write_larger_than_a_segment_gets_its_own(void **state)
 {
     (void)state;
@@ -119,13 +122,14 @@ static void test_truncated_and_rewritten_entries_read_back_new(void **state)
     test_log_init(&log);
     test_log_open_ok(&log);
     test_log_batch(&log, 1, 300, 1);
-    /* Across segments, without waiting: the window must answer before the disk does. */
+    /* Truncate across segments and read without waiting. The new entries must come from the cache
+     * before they are on disk. */
     assert_int_equal(test_log_write(&log, 100, 100, 50, 2), WAL_OK);
     assert_int_equal(wal_last_index(log.wal), 149);
     test_log_check_range(&log, 90, 99, 1);
     test_log_check_range(&log, 100, 149, 2);
     assert_int_equal(wal_entry(log.wal, 150, &entry), WAL_ENOTFOUND);
-    /* Again, over what was just written, and once without entries. */
+    /* Truncate the entries just written, and then truncate without appending anything. */
     assert_int_equal(test_log_write(&log, 120, 120, 100, 3), WAL_OK);
     assert_int_equal(test_log_write(&log, 210, 0, 0, 0), WAL_OK);
     test_log_wait(&log);
@@ -146,14 +150,15 @@ static void test_truncated_and_rewritten_entries_read_back_new(void **state)
     test_log_close(&log);
 }
 
-/* Random truncations and appends against a plain array, with restarts and trims. */
+/* Applies random appends, truncations, trims and restarts, and compares the log with a plain
+ * array. */
 static void test_the_log_equals_a_plain_array(void **state)
 {
     (void)state;
     enum { LIMIT = 4000 };
     raft_term model[LIMIT] = {0};
     raft_index last = 0;
-    raft_index safe = 0; /* committed: never truncated */
+    raft_index safe = 0; /* entries up to here count as committed and are never truncated */
     raft_term term = 1;
     uint64_t seed = 42;
     struct test_log log;
@@ -206,8 +211,8 @@ static void test_the_log_equals_a_plain_array(void **state)
     test_log_close(&log);
 }
 
-/* Symptom: a trim in the moment in which the writer sealed a full segment freed it under the
- * writer's hands. Rule: the loop sees a new segment only when the old one is done with. */
+/* Regression test: a trim freed a full segment while the writer thread was still sealing it. The
+ * event loop must not see a new segment until the writer has finished with the old one. */
 static void test_trimming_while_segments_fill_up_is_safe(void **state)
 {
     (void)state;
@@ -245,7 +250,7 @@ static void test_term_and_vote_survive_restart_roll_and_trim(void **state)
     test_log_open_ok(&log);
     assert_int_equal(log.state.term, 7);
     assert_int_equal(log.state.vote, 5);
-    /* Enough for several segments, all but the last deleted. */
+    /* Fill several segments, and then delete all but the last one. */
     test_log_batch(&log, 1, 100, 7);
     test_log_batch(&log, 101, 100, 7);
     test_log_batch(&log, 201, 100, 7);
@@ -267,7 +272,8 @@ static void test_term_and_vote_survive_restart_roll_and_trim(void **state)
     test_log_close(&log);
 }
 
-/* A truncation of all that a trim has left must still know the term of the entry before. */
+/* If a truncation removes all entries that a trim has left, the log must still know the term of the
+ * entry before them. */
 static void test_the_term_before_the_first_entry_survives_trim_and_truncation(void **state)
 {
     (void)state;
@@ -355,7 +361,7 @@ static void test_the_last_two_configurations_are_found(void **state)
     assert_int_equal(log.state.configuration->count, 5);
     assert_int_equal(log.state.configuration_before->index, 102);
     assert_int_equal(log.state.configuration_before->count, 3);
-    /* Truncating the last one brings the one before the last two back. */
+    /* After the last configuration is truncated, the two before it are reported. */
     add_configuration(&log, 104, 104, 4);
     assert_int_equal(test_log_write(&log, 103, 103, 1, 1), WAL_OK);
     test_log_close(&log);
@@ -373,7 +379,8 @@ static void test_two_processes_cannot_share_a_folder(void **state)
     test_log_init(&log);
     test_log_init(&other);
     test_log_open_ok(&log);
-    /* The lock belongs to the open file, so a second opening here is as good as a process. */
+    /* The lock belongs to the open file description, so a second open here behaves like another
+     * process. */
     assert_int_equal(test_log_open(&other), WAL_ELOCKED);
     assert_non_null(strstr(other.message, test_dir));
     test_log_close(&log);
@@ -469,7 +476,7 @@ static void test_writes_beyond_the_limits_are_refused_and_change_nothing(void **
     test_log_close(&log);
 }
 
-/* The sizes are the same whether an entry is in memory or on disk. */
+/* wal_batch_end must count the same size for an entry in memory and for an entry on disk. */
 static void test_batch_end_depends_on_the_log_only(void **state)
 {
     (void)state;
@@ -514,7 +521,8 @@ static void test_every_error_has_a_text(void **state)
     assert_non_null(strstr(wal_strerror(WAL_EAGAIN - 1), "unknown"));
 }
 
-/* RFC 3720 appendix B.4, and the instruction against the table at every length and alignment. */
+/* Checks the test vectors of RFC 3720, appendix B.4. Then compares the hardware implementation with
+ * the table-based one at every length and alignment. */
 static void test_crc32c_is_castagnolis_by_both_ways(void **state)
 {
     (void)state;

@@ -1,5 +1,6 @@
-/* Snapshots and the log: a log that begins anew behind one, across crashes, and what a trimmed log
- * tells after a restart; and that looking into a log changes nothing. */
+/* Tests how the write-ahead log works with snapshots: resetting the log to start after a snapshot,
+ * crashes during a reset, and reopening a trimmed log. Also tests that wal_inspect changes
+ * nothing. */
 
 #include "tests/unit/support/wal_fixture.h"
 
@@ -22,12 +23,12 @@ static void check_new_beginning(const struct test_log *log, raft_index index, ra
     assert_null(log->state.configuration_before);
 }
 
-/* Rows: how much log there is before, and where the snapshot is. */
+/* Each case gives the length of the log before the reset and the position of the snapshot. */
 static const struct {
     const char *name;
-    raft_index last;  /* of the old log, all of term 3 */
-    raft_index index; /* of the snapshot */
-    size_t after;     /* entries appended behind it */
+    raft_index last;  /* last index of the old log, whose entries all have term 3 */
+    raft_index index; /* index of the snapshot */
+    size_t after;     /* number of entries to append after the reset */
 } cases[] = {
     {"empty log", 0, 500, 3},
     {"snapshot ahead of the log", 40, 500, 7},
@@ -53,7 +54,7 @@ static void test_a_reset_log_goes_on_behind_the_snapshot(void **state)
         reset(&log, cases[i].index, 8);
         assert_int_equal(wal_first_index(log.wal), cases[i].index + 1);
         assert_int_equal(wal_last_index(log.wal), cases[i].index);
-        if (cases[i].after > 0) { /* Before the reset is durable. */
+        if (cases[i].after > 0) { /* Append before the reset is durable. */
             assert_int_equal(test_log_write(&log, 0, cases[i].index + 1, cases[i].after, 9),
                              WAL_OK);
         }
@@ -95,8 +96,8 @@ static void test_segments_before_a_reset_are_deleted(void **state)
     test_log_close(&log);
 }
 
-/* A crash may leave any number of the batch's bytes, and the old segments. Either the log of before
- * is there, whole, or the new one. */
+/* A crash can leave any prefix of the batch that contains the reset, along with the old segments.
+ * Recovery must find either the complete old log or the new one. */
 static void test_a_reset_cut_at_any_byte_leaves_the_old_log_or_the_new_one(void **state)
 {
     (void)state;
@@ -107,7 +108,7 @@ static void test_a_reset_cut_at_any_byte_leaves_the_old_log_or_the_new_one(void 
     assert_int_equal(test_log_vote(&log, 2, 6), WAL_OK);
     test_log_wait(&log);
     struct test_bytes before = test_file_read(1);
-    /* One batch: reset, and what follows it. */
+    /* Write the reset and the first new entry in a single batch. */
     struct raft_entry one = {.index = 101, .term = 2, .type = RAFT_ENTRY_NOOP, .data = ""};
     wal_snapshot_synced(log.wal, 100, 2);
     const struct wal_write write = {.sequence = ++log.sequence,
@@ -147,15 +148,16 @@ static void test_a_reset_cut_at_any_byte_leaves_the_old_log_or_the_new_one(void 
         }
         test_log_close(&log);
     }
-    /* The record's checksum comes last to be whole: nearly all cuts leave the old log. */
+    /* The reset takes effect only when the whole batch is intact, so nearly all cuts leave the old
+     * log. */
     assert_true(old_logs > 32);
     assert_true(old_logs < end - first + 1);
     free(before.data);
     free(after.data);
 }
 
-/* Old segments that a crash kept from being deleted are read, dropped, and go with the next trim.
- */
+/* A crash can prevent the deletion of old segments. Recovery reads them and ignores their entries,
+ * and the next trim deletes them. */
 static void test_old_segments_left_by_a_crash_do_no_harm(void **state)
 {
     (void)state;
@@ -190,7 +192,8 @@ static void test_old_segments_left_by_a_crash_do_no_harm(void **state)
     test_image_free(&old);
 }
 
-/* A trim is for what a synced snapshot covers; the host's mistake must not cost entries. */
+/* Only entries that a synced snapshot covers may be trimmed. If the caller violates this rule, the
+ * process must abort instead of losing entries. */
 static void test_trimming_beyond_the_snapshot_stops_the_process(void **state)
 {
     (void)state;
@@ -198,7 +201,7 @@ static void test_trimming_beyond_the_snapshot_stops_the_process(void **state)
     assert_true(child >= 0);
     if (child == 0) {
         struct test_log log;
-        (void)freopen("/dev/null", "w", stderr); /* The assertion's words are expected. */
+        (void)freopen("/dev/null", "w", stderr); /* Hide the expected assertion message. */
         test_log_init(&log);
         (void)signal(SIGABRT, SIG_DFL);
         if (test_log_open(&log) != WAL_OK || test_log_write(&log, 0, 1, 50, 1) != WAL_OK) {
@@ -224,7 +227,7 @@ static size_t configuration_bytes(uint8_t *out)
     return raft_configuration_encode(&configuration, out);
 }
 
-/* A configuration counts only as long as its entry is in the log. */
+/* The log reports a configuration only while it still contains that entry. */
 static void test_a_trimmed_configuration_is_not_reported(void **state)
 {
     (void)state;
@@ -256,7 +259,7 @@ static void test_a_trimmed_configuration_is_not_reported(void **state)
     test_log_close(&log);
 }
 
-/* --- at a start --- */
+/* --- startup --- */
 
 static void test_a_start_tells_whether_log_and_snapshot_fit(void **state)
 {
@@ -264,9 +267,10 @@ static void test_a_start_tells_whether_log_and_snapshot_fit(void **state)
     static const struct raft_term_run runs[] = {{.first = 11, .term = 2}, {.first = 21, .term = 5}};
     static const struct {
         const char *name;
-        raft_index first, last; /* runs as above, term 2 before */
-        raft_term term;         /* the stored one */
-        raft_index index;       /* the snapshot's */
+        /* log range; the terms are those of `runs`, and term 2 precedes them */
+        raft_index first, last;
+        raft_term term;   /* the stored term */
+        raft_index index; /* index of the snapshot */
         raft_term snapshot_term;
         enum wal_fit expected;
     } fits[] = {
@@ -316,7 +320,8 @@ static void test_a_closed_log_is_reset_for_a_start(void **state)
     check_new_beginning(&log, 80, 3);
     assert_int_equal(wal_fit(&log.state, 80, 3), WAL_FITS);
     assert_int_equal(log.state.term, 3);
-    assert_int_equal(log.state.vote, 8); /* Not to be given twice. */
+    /* The vote is preserved, so that the server cannot vote twice. */
+    assert_int_equal(log.state.vote, 8);
     assert_int_equal(wal_reset_closed(&log.options, 90, 3, log.message), WAL_ELOCKED);
     test_log_close(&log);
     assert_int_equal(wal_reset_closed(&log.options, 90, 7, log.message), WAL_OK);
@@ -327,7 +332,7 @@ static void test_a_closed_log_is_reset_for_a_start(void **state)
     test_log_close(&log);
 }
 
-/* --- looking in --- */
+/* --- wal_inspect --- */
 
 static char *inspect(int expected_rc, char *message)
 {
@@ -352,7 +357,7 @@ static void test_inspecting_shows_every_record_and_changes_nothing(void **state)
     struct test_log log;
     test_log_init(&log);
     test_log_open_ok(&log);
-    free(inspect(WAL_OK, message)); /* In use, and empty. */
+    free(inspect(WAL_OK, message)); /* The log is open and still empty. */
     assert_int_equal(test_log_vote(&log, 3, 7), WAL_OK);
     struct raft_entry one = {.index = 1,
                              .term = 3,
@@ -368,7 +373,7 @@ static void test_inspecting_shows_every_record_and_changes_nothing(void **state)
     test_log_close(&log);
 
     struct test_image image = test_image_take();
-    /* A torn tail: a server would cut it off. */
+    /* Add a torn write at the end, which a server would discard at startup. */
     image.files[image.last_id - image.first_id].data[TEST_SEGMENT_BYTES - 100] = 1;
     test_image_put(&image);
     char *text = inspect(WAL_OK, message);
@@ -406,7 +411,7 @@ static void test_inspecting_shows_every_record_and_changes_nothing(void **state)
     free(inspect(WAL_ENOTFOUND, message));
     assert_int_equal(mkdir(test_dir, 0700), 0);
     free(inspect(WAL_ENOTFOUND, message));
-    assert_int_equal(rmdir(test_dir), 0); /* Nothing was made in it. */
+    assert_int_equal(rmdir(test_dir), 0); /* The directory must still be empty. */
 }
 
 int main(void)

@@ -1,21 +1,22 @@
-/* A log without a thread: its caller decides when the disk works, owns the clock and the random
- * numbers, and so gets the same bytes for the same calls. */
+/* Tests the write-ahead log in stepped mode, where it has no writer thread. The caller decides when
+ * disk I/O happens and supplies the clock and the random numbers, so the same calls always produce
+ * the same bytes. */
 
 #include "tests/unit/support/wal_fixture.h"
 
-/* The clock, the random numbers and the disk of these tests. */
+/* The fake clock, random number source and disk that these tests use. */
 static struct {
     uint64_t now_us;
     uint8_t random;
     bool full;
     int sync_error;
     unsigned syncs;
-    size_t written;   /* by the last write */
-    uint64_t sync_us; /* that a sync takes */
-    bool dirty[1024]; /* by file: written and not synced */
+    size_t written;   /* size of the last write in bytes */
+    uint64_t sync_us; /* how long a sync takes */
+    bool dirty[1024]; /* per file descriptor: written but not yet synced */
     unsigned dir_syncs;
-    bool named_early; /* a segment got its name while something else was not synced */
-    uint64_t told_us; /* by on_synced, */
+    bool named_early; /* a segment was renamed while some file had unsynced writes */
+    uint64_t told_us; /* last duration reported to on_synced */
     size_t told_entries;
 } world;
 
@@ -96,7 +97,7 @@ static void init(struct test_log *log)
     log->options.segment_bytes = WAL_SEGMENT_BYTES_MIN;
 }
 
-/* Steps until there is nothing to do; returns how many there were. */
+/* Steps the log until it has nothing to do, and returns the number of steps. */
 static unsigned run(struct test_log *log)
 {
     unsigned steps = 0;
@@ -113,20 +114,21 @@ static void test_nothing_is_durable_before_its_step(void **state)
     struct test_log log;
     init(&log);
     test_log_open_ok(&log);
-    assert_int_equal(run(&log), 1); /* The spare segment. */
+    assert_int_equal(run(&log), 1); /* This step creates the spare segment. */
     assert_int_equal(test_log_write(&log, 0, 1, 2, 1), WAL_OK);
     assert_int_equal(test_log_write(&log, 0, 3, 2, 1), WAL_OK);
     assert_int_equal(log.durable, 0);
-    test_log_check_range(&log, 1, 4, 1); /* Readable at once, as ever. */
+    test_log_check_range(&log, 1, 4, 1); /* Entries are readable before they are durable. */
     unsigned syncs = world.syncs;
     assert_true(wal_step(log.wal));
-    assert_int_equal(log.durable, 2); /* One batch of both. */
+    assert_int_equal(log.durable, 2); /* Both writes went into one batch. */
     assert_int_equal(world.syncs, syncs + 1);
     assert_false(wal_step(log.wal));
     test_log_close(&log);
 }
 
-/* So that a sync need not mark blocks as written: one batch does it for many that follow. */
+/* A batch writes zeros ahead of itself, so that the syncs of many later batches do not have to
+ * update the file system's metadata for unwritten blocks. */
 static void test_a_batch_writes_zeros_ahead_for_those_that_follow(void **state)
 {
     (void)state;
@@ -137,17 +139,17 @@ static void test_a_batch_writes_zeros_ahead_for_those_that_follow(void **state)
     (void)run(&log);
     raft_index next = 1;
     size_t ahead = 0;
-    for (size_t i = 0; i < 600; i++) { /* Some 2 MiB. */
+    for (size_t i = 0; i < 600; i++) { /* About 2 MiB in total. */
         assert_int_equal(test_log_write(&log, 0, next, 20, 1), WAL_OK);
         next += 20;
         assert_true(wal_step(log.wal));
-        /* The first stretch is shorter, by chance. */
+        /* The first batch is exempt, because it writes a random, smaller amount of zeros. */
         assert_true(i == 0 || world.written < 8 * 1024 ||
                     world.written > WAL_AHEAD_BYTES - 8 * 1024);
         ahead += world.written > 8 * 1024 ? 1 : 0;
     }
     assert_in_range(ahead, 5, 11);
-    /* A large one has nothing to gain, and needs nothing ahead of it to be zero. */
+    /* A large batch gains nothing from zeros written ahead, so it writes none. */
     assert_int_equal(test_log_write(&log, 0, next, 750, 1), WAL_OK);
     next += 750;
     assert_true(wal_step(log.wal));
@@ -180,8 +182,8 @@ static void test_the_mark_is_due_after_the_silence(void **state)
     test_log_close(&log);
 }
 
-/* The successor's header says where its predecessor ends, behind the mark: a power cut between the
- * two must not take the mark and leave the header, or the log is refused. */
+/* The header of a segment records where the previous segment ends, including its idle mark. If a
+ * power failure lost the mark but kept that header, the log would fail to open. */
 static void test_the_mark_is_synced_before_a_segment_follows_it(void **state)
 {
     (void)state;
@@ -193,15 +195,17 @@ static void test_the_mark_is_synced_before_a_segment_follows_it(void **state)
     world.now_us = wal_step_due_us(log.wal);
     assert_true(wal_step(log.wal));
     assert_false(wal_step(log.wal));
-    assert_int_equal(test_log_write(&log, 0, 2, 200, 1), WAL_OK); /* More than there is room. */
+    /* Too large for the current segment. */
+    assert_int_equal(test_log_write(&log, 0, 2, 200, 1), WAL_OK);
     (void)run(&log);
     assert_int_equal(log.durable, 2);
     assert_false(world.named_early);
     test_log_close(&log);
 }
 
-/* Whoever was killed between a rename and its sync leaves a name that a power cut may take, and
- * with it all that is written there from now on. */
+/* A process may be killed between renaming a segment and syncing the directory. A later power
+ * failure could then lose the name, and with it everything written to that segment since. Opening
+ * the log must therefore sync the directory. */
 static void test_names_are_synced_before_a_log_goes_on(void **state)
 {
     (void)state;
@@ -218,8 +222,8 @@ static void test_names_are_synced_before_a_log_goes_on(void **state)
     test_log_close(&log);
 }
 
-/* Symptom: a log that does not open, with nothing damaged. A process was killed between a seal and
- * its sync; the next one went on behind it, and then a power cut took the seal. */
+/* Regression test: an undamaged log failed to open. A process was killed after writing a seal but
+ * before syncing it. The next process continued the log, and then a power failure lost the seal. */
 static void test_a_seal_is_synced_before_a_log_goes_on(void **state)
 {
     (void)state;
@@ -228,13 +232,14 @@ static void test_a_seal_is_synced_before_a_log_goes_on(void **state)
     test_log_open_ok(&log);
     for (unsigned i = 0; i < 3; i++) {
         assert_int_equal(test_log_write(&log, 0, 1 + 100 * i, 100, 1), WAL_OK);
-        (void)run(&log); /* Each in a segment of its own. */
+        (void)run(&log); /* Each write goes into a segment of its own. */
     }
     wal_abandon(log.wal);
     log.wal = NULL;
     world.syncs = 0;
     test_log_open_ok(&log);
-    assert_int_equal(world.syncs, 2); /* The last segment, and the one with the last seal. */
+    /* The last segment and the most recently sealed one are synced. */
+    assert_int_equal(world.syncs, 2);
     test_log_close(&log);
 }
 
@@ -248,13 +253,14 @@ static void test_a_full_disk_is_tried_again_when_due(void **state)
     (void)run(&log);
     world.full = true;
     raft_index next = 1;
-    while (test_last_id() == 1) { /* The spare is used up, and the host told. */
+    /* Write until the spare segment is in use, which triggers on_full. */
+    while (test_last_id() == 1) {
         assert_int_equal(test_log_write(&log, 0, next, 5, 1), WAL_OK);
         next += 5;
         (void)run(&log);
     }
     assert_true(log.full);
-    for (int i = 0; i < 3; i++) { /* More than what is left. */
+    for (int i = 0; i < 3; i++) { /* Write more than the segment has space for. */
         assert_int_equal(test_log_write(&log, 0, next, 20, 1), WAL_OK);
         next += 20;
     }
@@ -262,7 +268,7 @@ static void test_a_full_disk_is_tried_again_when_due(void **state)
     assert_true(log.durable < log.sequence);
     assert_int_equal(wal_step_due_us(log.wal), world.now_us + 200000);
     world.full = false;
-    assert_false(wal_step(log.wal)); /* Not before its time. */
+    assert_false(wal_step(log.wal)); /* The retry is not due yet. */
     world.now_us += 200000;
     assert_true(run(&log) > 0);
     assert_int_equal(log.durable, log.sequence);
@@ -274,7 +280,8 @@ static void test_a_full_disk_is_tried_again_when_due(void **state)
     test_log_close(&log);
 }
 
-/* What a sync that fails leaves: the host is told from the step, and the log takes nothing more. */
+/* When a sync fails, wal_step reports the failure through on_failed, and the log rejects all
+ * further writes. */
 static void test_a_failed_sync_ends_the_steps(void **state)
 {
     (void)state;
@@ -291,11 +298,12 @@ static void test_a_failed_sync_ends_the_steps(void **state)
     assert_int_equal(test_log_write(&log, 0, 2, 1, 1), WAL_EIO);
     world.sync_error = 0;
     assert_false(wal_step(log.wal));
-    test_log_check(&log, 1, 1); /* Reads go on. */
+    test_log_check(&log, 1, 1); /* Reads still work. */
     wal_abandon(log.wal);
 }
 
-/* A killed process: what was durable is there, what was only queued is not. */
+/* When the process is killed, durable entries survive and entries that were only queued are
+ * lost. */
 static void test_an_abandoned_log_keeps_what_was_durable(void **state)
 {
     (void)state;
@@ -341,8 +349,8 @@ static void test_syncs_and_batches_are_counted(void **state)
     assert_int_equal(stats.entries, 7);
     assert_int_equal(stats.sync_us, 100700);
     assert_int_equal(stats.sync_us_max, 100000);
-    assert_int_equal(stats.sync_us_histogram[10], 1); /* 512 .. 1023 */
-    assert_int_equal(stats.sync_us_histogram[17], 1); /* 65536 .. 131071 */
+    assert_int_equal(stats.sync_us_histogram[10], 1); /* the bucket for 512..1023 us */
+    assert_int_equal(stats.sync_us_histogram[17], 1); /* the bucket for 65536..131071 us */
     assert_int_equal(stats.batch_entries_histogram[3], 1);
     assert_int_equal(stats.batch_entries_histogram[2], 1);
     assert_int_equal(world.told_us, 100000);
@@ -350,7 +358,7 @@ static void test_syncs_and_batches_are_counted(void **state)
     test_log_close(&log);
 }
 
-/* How a disk that has stopped answering is noticed. */
+/* The server uses the age of the oldest pending write to detect a stalled disk. */
 static void test_the_oldest_write_ages_until_it_is_durable(void **state)
 {
     (void)state;

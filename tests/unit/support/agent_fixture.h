@@ -1,8 +1,8 @@
 #ifndef TESTS_UNIT_SUPPORT_AGENT_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_AGENT_FIXTURE_H
 
-/* An agent over a replica that is a store alone (http_fixture.h). Included by one program each,
- * after cmocka.h. */
+/* Fixture that runs an agent on top of the fake replica of http_fixture.h. Include this file after
+ * cmocka.h, in only one source file per test program. */
 
 #include "server/agent/agent_internal.h"
 #include "server/role/server_agent.h"
@@ -11,11 +11,12 @@
 struct fixture {
     struct http_fixture http;
     struct server_agent way;
-    struct agent *agent; /* NULL: it is shut */
-    char data_dir[64];   /* "": the agent keeps nothing */
+    struct agent *agent; /* NULL while the agent is stopped */
+    char data_dir[64];   /* empty if the agent persists nothing */
 };
 
-/* All but the agent: what it is started with may be changed before agent_open. */
+/* Creates the fixture without starting the agent, so that a test can change the configuration
+ * before it calls agent_open. Free the result with fixture_free. */
 static inline struct fixture *fixture_new(void)
 {
     static char address[] = "10.0.0.1";
@@ -50,7 +51,7 @@ static inline void agent_open(struct fixture *fixture)
     assert_int_equal(rc, AGENT_OK);
 }
 
-/* Frees the agent and lets everything that it asked for come back. */
+/* Frees the agent and runs the event loop until its pending requests have completed. */
 static inline void agent_shut(struct fixture *fixture)
 {
     agent_free(fixture->agent);

@@ -1,8 +1,8 @@
 #ifndef TESTS_UNIT_SUPPORT_DNS_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_DNS_FIXTURE_H
 
-/* A small catalog, questions in words, and answers as text, for the tests and the fuzz target of
- * the DNS responder. */
+/* Fixture for the DNS tests and the DNS fuzz target. It provides a small catalog, builds queries
+ * from text and prints responses as text. */
 
 #include <arpa/inet.h>
 #include <dirent.h>
@@ -23,7 +23,8 @@ enum {
     DNS_FIXTURE_NOW_S = 1700000000,
 };
 
-/* What cannot fail in a test, and makes the rest worthless if it does. */
+/* Aborts if the condition is false. Use this for failures that make the rest of a test
+ * meaningless. */
 #define DNS_REQUIRE(condition)                                                                     \
     do {                                                                                           \
         if (!(condition)) {                                                                        \
@@ -78,20 +79,21 @@ static inline void dns_fixture_close(struct dns_fixture *fixture)
     DNS_REQUIRE(rmdir(fixture->dir) == 0);
 }
 
-/* What to register; NULL and 0 leave out. Lists are blank-separated. */
+/* Describes a node, and optionally a service, to register. Fields that are NULL or 0 are omitted.
+ * The items of a list are separated by spaces. */
 struct dns_fixture_entry {
     const char *node, *address;
     const char *node_id;
-    const char *node_tagged; /* name address ... */
-    const char *meta;        /* key value ... */
+    const char *node_tagged; /* tagged addresses of the node: "name address ..." */
+    const char *meta;        /* node metadata: "key value ..." */
     const char *service, *id;
     const char *tags;
     const char *service_address;
-    const char *service_tagged; /* name address port ... */
+    const char *service_tagged; /* tagged addresses of the service: "name address port ..." */
     uint32_t port;
-    uint32_t weight_passing, weight_warning; /* 0: 1 */
-    const char *check;                       /* status of a check of the service */
-    const char *node_check;                  /* status of a check of the node */
+    uint32_t weight_passing, weight_warning; /* 0 means 1 */
+    const char *check;                       /* if set, adds a service check with this status */
+    const char *node_check;                  /* if set, adds a node check with this status */
 };
 
 static inline struct slice dns_fixture_slice(const char *text)
@@ -137,7 +139,8 @@ static inline void dns_fixture_add_check(struct buffer *checks,
     (*count)++;
 }
 
-/* Several entries may be put into one transaction: each costs a sync of its own otherwise. */
+/* Begins a write transaction for several dns_fixture_put calls. This is faster than one transaction
+ * per entry. */
 static inline void dns_fixture_begin(struct dns_fixture *fixture)
 {
     DNS_REQUIRE(store_write_begin(fixture->store, &fixture->txn) == 0);
@@ -176,7 +179,8 @@ static inline void dns_fixture_put(struct dns_fixture *fixture,
                     .weight_warning = entry->weight_warning == 0 ? 1 : entry->weight_warning},
     };
 
-    /* Tagged addresses of services are triples: their count stays the count of strings. */
+    /* The tagged addresses of a service are triples, but their count is still the number of
+     * strings. */
     dns_fixture_add_check(&checks, entry, entry->check, true, &registration.check_count);
     dns_fixture_add_check(&checks, entry, entry->node_check, false, &registration.check_count);
     registration.checks = buffer_slice(&checks);
@@ -203,7 +207,8 @@ static inline void dns_fixture_register(struct dns_fixture *fixture,
     dns_fixture_commit(fixture);
 }
 
-/* The node n1, and a service "many" that only TCP has room for. */
+/* Registers the node n1, and a service "many" with so many instances that the response only fits
+ * over TCP. */
 static inline void dns_fixture_register_some(struct dns_fixture *fixture)
 {
     char address[32], node[32];
@@ -237,7 +242,8 @@ static inline const char *dns_fixture_type_text(uint16_t type)
     return "?";
 }
 
-/* "web.service.consul SRV" as a message with RD set, and OPT when `edns_size` is not 0. */
+/* Encodes a question such as "web.service.consul SRV" as a DNS query with the RD flag set, and
+ * returns its size. The query includes an OPT record unless `edns_size` is 0. */
 static inline size_t dns_fixture_query(const char *question, uint16_t edns_size, uint8_t *out,
                                        size_t out_bytes)
 {
@@ -328,12 +334,12 @@ static inline void dns_fixture_print_data(struct buffer *out, struct dns_reader 
     case DNS_PTR:
         dns_fixture_print_name(out, reader);
         break;
-    default: /* of another server's making */
+    default: /* any other type, which can only come from a recursor */
         buffer_printf(out, "%u bytes", size);
         DNS_REQUIRE(dns_reader_bytes(reader, size) != NULL);
     }
     DNS_REQUIRE(!reader->failed);
-    DNS_REQUIRE(reader->at == end); /* Else the record's size is wrong. */
+    DNS_REQUIRE(reader->at == end); /* Otherwise the record's length field is wrong. */
 }
 
 static int dns_fixture_compare_lines(const void *a, const void *b)
@@ -344,8 +350,9 @@ static int dns_fixture_compare_lines(const void *a, const void *b)
     return strcmp(*left, *right);
 }
 
-/* An answer as "NOERROR aa rd|an OWNER TTL TYPE DATA|ns ...|ar ...", the records of each section
- * sorted, OPT as "edns SIZE". Aborts on what cannot be read. `out` is a string. */
+/* Appends a response to `out` as a NUL-terminated string of the form "NOERROR aa rd|an OWNER TTL
+ * TYPE DATA|ar ...|ns ...". The records are sorted, and an OPT record is printed as "edns SIZE".
+ * Aborts if the response is malformed. */
 static inline void dns_fixture_print(const uint8_t *message, size_t size, struct buffer *out)
 {
     static const char *const rcodes[] = {"NOERROR",  "FORMERR", "SERVFAIL",
@@ -402,7 +409,7 @@ static inline void dns_fixture_print(const uint8_t *message, size_t size, struct
     for (size_t i = 0; i < line_count; i++, at += strlen(at) + 1) {
         sorted[i] = at;
     }
-    /* "an" before "ar" before "ns"; within each by text. */
+    /* Sort the lines as text, which puts the sections in the order "an", "ar", "ns". */
     qsort(sorted, line_count, sizeof(sorted[0]), dns_fixture_compare_lines);
     for (size_t i = 0; i < line_count; i++) {
         buffer_printf(out, "|%s", sorted[i]);

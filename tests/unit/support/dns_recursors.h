@@ -1,8 +1,8 @@
 #ifndef TESTS_UNIT_SUPPORT_DNS_RECURSORS_H
 #define TESTS_UNIT_SUPPORT_DNS_RECURSORS_H
 
-/* Recursors and clients that the test plays on real sockets, in one thread, around a responder. To
- * be included after cmocka.h. */
+/* Fixture that runs a DNS server while the test acts as its clients and its recursors, on real
+ * sockets and from a single thread. Include this file after cmocka.h. */
 
 #include <errno.h>
 #include <netinet/in.h>
@@ -13,19 +13,20 @@
 #include "tests/unit/support/dns_fixture.h"
 
 enum {
-    WAIT_MS = 60000,          /* for what must come */
-    SILENCE_MS = 60,          /* for what must not */
-    TIMEOUT_LONG_MS = 120000, /* of a recursor: never reached here */
-    TIMEOUT_MIDDLE_MS = 5000, /* where one is silent, but another one must come in time */
-    TIMEOUT_SHORT_MS = 400,   /* where all are silent */
+    WAIT_MS = 60000,          /* how long to wait for an expected message */
+    SILENCE_MS = 60,          /* how long to wait to confirm that no message arrives */
+    TIMEOUT_LONG_MS = 120000, /* recursor timeout for tests that must never reach it */
+    /* recursor timeout when one is silent and another must respond in time */
+    TIMEOUT_MIDDLE_MS = 5000,
+    TIMEOUT_SHORT_MS = 400, /* recursor timeout when all recursors are silent */
     RECURSORS = 2,
     MESSAGE_BYTES = 65535,
 };
 
 static struct dns_fixture fixture;
 static struct dns_server *server;
-static int recursors[RECURSORS]; /* UDP */
-static int listeners[RECURSORS]; /* TCP, on the same ports; they do not listen so far */
+static int recursors[RECURSORS]; /* UDP sockets */
+static int listeners[RECURSORS]; /* TCP sockets on the same ports, bound but not yet listening */
 static char recursor_texts[RECURSORS][32];
 static uint8_t message[MESSAGE_BYTES];
 
@@ -43,9 +44,9 @@ static inline bool is_silent(int fd)
     return poll(&wait, 1, SILENCE_MS) == 0;
 }
 
-/* A socket on a port of the loopback, 0: a free one; its address as text into `text`. Returns -1
- * when the port is taken. (With SO_REUSEADDR the kernel would give a test that runs beside this one
- * the same port, now and then.) */
+/* Returns a socket bound to a loopback port, or -1 if the port is in use. Port 0 selects a free
+ * port. Writes the address to `text`. SO_REUSEADDR is not set, because the kernel would then
+ * occasionally give the same port to a test that runs in parallel. */
 static inline int bound_open(int type, uint16_t port, char text[32])
 {
     struct sockaddr_in address = {
@@ -76,6 +77,7 @@ static inline int client_open(int type)
     return fd;
 }
 
+/* Sends a query over UDP, and returns the client socket to pass to expect(). */
 static inline int ask(const char *question, uint16_t edns_size)
 {
     const int fd = client_open(SOCK_DGRAM);
@@ -85,6 +87,7 @@ static inline int ask(const char *question, uint16_t edns_size)
     return fd;
 }
 
+/* Checks that the response on `fd` prints as `expected`, and closes the socket. */
 static inline void expect(int fd, const char *expected)
 {
     struct buffer text = {0};
@@ -99,7 +102,7 @@ static inline void expect(int fd, const char *expected)
     (void)close(fd);
 }
 
-/* A question as a recursor gets it. */
+/* A query as a recursor receives it. */
 struct upstream_query {
     uint8_t bytes[DNS_UDP_BYTES_DEFAULT];
     size_t size;
@@ -118,7 +121,8 @@ static inline void upstream_receive(size_t index, struct upstream_query *query)
     query->size = (size_t)rc;
 }
 
-/* The question with the response bit, more flags, and `answer` behind it as the answer section. */
+/* Builds a response to `query` in `out`, and returns its size. The response is a copy of the query
+ * with QR, RA and `flags` set, followed by `answer` as the answer section. */
 static inline size_t upstream_compose(const struct upstream_query *query, unsigned flags,
                                       unsigned answer_count, struct slice answer, uint8_t *out)
 {
@@ -151,13 +155,14 @@ static inline void upstream_answer(size_t index, unsigned flags, unsigned answer
                   upstream_compose(&query, flags, answer_count, answer, out));
 }
 
-/* Records that own the question's name: A 192.0.2.10. */
+/* The record "A 192.0.2.10", with a name that points to the name in the question. */
 #define A_RECORD "\xc0\x0c\0\1\0\1\0\0\1\x2c\0\4\xc0\0\2\x0a"
 #define WWW "www.example.org A"
 #define WWW_ANSWER "NOERROR rd ra|an www.example.org 300 A 192.0.2.10"
 #define SERVFAIL_ANSWER "SERVFAIL rd ra"
 
-/* False when the address cannot be had. */
+/* Starts the DNS server. Returns false if it cannot start, for example if `address` is
+ * unavailable. */
 static inline bool start_on(const char *address, size_t recursor_count, uint32_t timeout_ms)
 {
     struct errmsg err = {""};
@@ -185,7 +190,7 @@ static inline int open_recursors(void **state)
     (void)state;
     for (size_t i = 0; i < RECURSORS; i++) {
         listeners[i] = -1;
-        while (listeners[i] < 0) { /* until a port is free for both */
+        while (listeners[i] < 0) { /* Retry until a port is free for both UDP and TCP. */
             uint16_t port;
 
             recursors[i] = bound_open(SOCK_DGRAM, 0, recursor_texts[i]);

@@ -1,18 +1,18 @@
 #ifndef TESTS_UNIT_SUPPORT_HTTP_CLIENT_H
 #define TESTS_UNIT_SUPPORT_HTTP_CLIENT_H
 
-/* A client on the loop of the server under test, and the group's setup and teardown. Included after
- * <cmocka.h>, whose assertions it uses. */
+/* An HTTP client that shares an event loop with the server under test, plus the setup and teardown
+ * functions for such tests. Include this file after <cmocka.h>. */
 
-/* cmocka's header wants to come first; the fixture's asserts are the C library's. */
+/* cmocka.h must be included before this header, which uses the C library's assert(). */
 #include "tests/unit/support/http_fixture.h"
 
-/* Not every program uses all of them. */
+/* Marks a helper function that some test programs do not use. */
 #define HELPER __attribute__((unused)) static
 
 enum { CLIENT_WAIT_MS_MAX = 60000 };
 
-/* --- a client on the same loop --- */
+/* --- client --- */
 
 struct client {
     int fd;
@@ -21,7 +21,7 @@ struct client {
     bool closed;
 };
 
-/* `from`: an address of the loopback network. */
+/* Connects to the server from the loopback address `from`. */
 HELPER void client_open_from(struct http_fixture *fixture, struct client *client, const char *from)
 {
     struct sockaddr_in address = {.sin_family = AF_INET};
@@ -104,7 +104,8 @@ HELPER unsigned count_text(const struct client *client, const char *text)
     return count;
 }
 
-/* Runs the loop until `text` was seen `count` times, or the server has closed. */
+/* Runs the event loop until the client has received `text` `count` times. Fails the test on
+ * timeout, or if the server closes the connection first. */
 HELPER void client_expect(struct http_fixture *fixture, struct client *client, const char *text,
                           unsigned count)
 {
@@ -131,7 +132,7 @@ HELPER void client_expect_close(struct http_fixture *fixture, struct client *cli
     assert_true(client->closed);
 }
 
-/* Runs the loop until the condition holds, as it does behind it; else the test fails. */
+/* Runs the event loop until the condition holds. Fails the test on timeout. */
 #define turn_until(fixture, condition)                                                             \
     do {                                                                                           \
         for (int turn_ = 0; turn_ < CLIENT_WAIT_MS_MAX * 2 && !(condition); turn_++) {             \
@@ -140,7 +141,8 @@ HELPER void client_expect_close(struct http_fixture *fixture, struct client *cli
         assert_true(condition);                                                                    \
     } while (0)
 
-/* Runs the loop for a moment, for what must not happen in it: what must happen has turn_until. */
+/* Runs `count` event loop iterations. Use this to check that something does not happen, and use
+ * turn_until to wait for something that must happen. */
 HELPER void turns(struct http_fixture *fixture, int count)
 {
     for (int i = 0; i < count; i++) {

@@ -1,10 +1,10 @@
 #ifndef TESTS_UNIT_SUPPORT_HTTP_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_HTTP_FIXTURE_H
 
-/* The real HTTP server on a loop of the test's own, over a replica that is made of a store alone:
- * commands are applied one turn of the loop after they were proposed, reads are fresh at once,
- * unless a test says otherwise. Included by one program each: it defines the replica's functions.
- */
+/* Fixture that runs the real HTTP server on top of a fake replica, which has a store but no Raft.
+ * By default, the fake applies a command one event loop iteration after it was proposed, and
+ * completes reads immediately. This file defines the replica_* functions, so include it in only one
+ * source file per test program. */
 
 #include <arpa/inet.h>
 #include <assert.h>
@@ -54,15 +54,17 @@ struct replica {
     uv_timer_t turn;
     uv_timer_t expiry;
     struct session_timers *timers;
-    enum replica_error failure;  /* all calls fail with it */
-    const char *operate_failure; /* but what the leader is asked with this one */
+    enum replica_error failure;  /* if not REPLICA_OK, requests fail with this error */
+    const char *operate_failure; /* the error that replica_operate reports instead of `failure` */
     struct replica_health health;
     bool health_is_garbled;
-    bool hold; /* proposals and reads wait until fake_turn */
+    /* If set, proposals stay pending until the test calls fake_turn, and reads are queued in
+     * `reads`. */
+    bool hold;
     TAILQ_HEAD(, replica_read) reads;
     unsigned withdrawn;
     struct store_txn txn;
-    bool open; /* between fake_begin and fake_commit */
+    bool open; /* true between fake_begin and fake_commit */
 };
 
 struct http_fixture {
@@ -85,8 +87,9 @@ static const struct http_route fake_routes_snapshot[] = {
     {.path = NULL},
 };
 
-/* The agent's endpoints need an agent, and firing an event needs gossip: they are left out; a
- * program may bring its own. */
+/* The agent endpoints are omitted because they need an agent, and the endpoint that fires an event
+ * is omitted because it needs gossip. A test program can supply its own routes by defining
+ * HTTP_FIXTURE_AGENT. */
 #ifdef HTTP_FIXTURE_AGENT
 extern const struct http_route fake_routes_agent[];
 #else
@@ -122,8 +125,9 @@ static void fake_session_ended(void *context, const struct uuid *id, struct slic
     session_timers_remove(replica->timers, id);
 }
 
-/* What is applied until fake_commit is one batch, as of the replica: where there is much of it, its
- * transactions would cost more than all the rest of a test. */
+/* Begins a batch. All commands until fake_commit are applied in one transaction, as in the real
+ * replica. Without batching, commits would dominate the run time of tests that apply many
+ * commands. */
 static void fake_begin(struct replica *replica)
 {
     const int rc = store_write_begin(replica->server->store, &replica->txn);
@@ -146,7 +150,7 @@ static void fake_commit(struct replica *replica)
     store_changes_free(&replica->txn);
 }
 
-/* Applies one command, as the replica does with committed ones. */
+/* Applies one command, as the real replica does once the command is committed. */
 static void fake_apply(struct replica *replica, struct buffer *command,
                        struct command_result *result)
 {
@@ -360,7 +364,8 @@ void replica_stats(const struct replica *replica, struct replica_stats *out)
     *out = (struct replica_stats){.term = 1, .applied_index = replica->index, .state = "Leader"};
 }
 
-/* The answer to all that the leader is asked is what the test says. */
+/* The replica that last received a leader operation. replica_health_decode returns the health
+ * report that the test has stored in it. */
 static struct replica *fake_replica;
 
 void replica_operate(struct replica *replica, enum replica_operation operation,
@@ -389,7 +394,7 @@ uint64_t replica_peers_index(const struct replica *replica)
     return replica->index;
 }
 
-/* The node that sessions are made on, with its serfHealth. */
+/* Completion callback of http_fixture_deny. Sets the flag that `context` points to. */
 static inline void fake_on_initialized(void *context, enum replica_error error,
                                        const struct command_result *result)
 {
@@ -397,7 +402,7 @@ static inline void fake_on_initialized(void *context, enum replica_error error,
     *(bool *)context = true;
 }
 
-/* Switches ACLs on: `secret` may do all, others nothing. */
+/* Enables ACLs. The token `secret` gets all permissions, and all other requests are denied. */
 static inline void http_fixture_deny(struct http_fixture *fixture, const char *secret)
 {
     const struct acl_record token = {.kind = ACL_TOKEN,
@@ -453,7 +458,7 @@ static void fake_register_node(struct replica *replica)
     buffer_deinit(&command);
 }
 
-/* The HTTP server over what is there. */
+/* Starts the HTTP server on top of the fixture's store and replica. */
 static void fake_listen(struct http_fixture *fixture, int port)
 {
     struct fake_server *server = &fixture->server;
@@ -500,7 +505,8 @@ static void http_fixture_open(struct http_fixture *fixture, int port)
     struct errmsg err = {""};
     bool wiped;
 
-    /* As the server does: a client may go at any time, and libuv writes to it once more. */
+    /* Ignore SIGPIPE, as the server does. libuv may write to a client that has already
+     * disconnected. */
     (void)signal(SIGPIPE, SIG_IGN);
     memset(fixture, 0, sizeof(*fixture));
     strcpy(fixture->dir, "/tmp/proconsul-http-XXXXXX");
@@ -535,6 +541,8 @@ static void http_fixture_open(struct http_fixture *fixture, int port)
     (void)uv_timer_init(&fixture->loop, &fixture->replica.expiry);
     fixture->replica.turn.data = &fixture->replica;
     fixture->replica.expiry.data = &fixture->replica;
+    /* Registers "node1", the node on which tests create sessions, with a passing serfHealth
+     * check. */
     fake_register_node(&fixture->replica);
     fake_listen(fixture, port);
 }
@@ -547,8 +555,9 @@ static void http_fixture_close(struct http_fixture *fixture)
     http_server_free(fixture->server.http);
     v1_coordinates_free(fixture->server.v1.coordinates);
     events_free(fixture->server.v1.events);
-    fake_turn(&fixture->replica.turn);              /* Proposals that are still held come back. */
-    while (!TAILQ_EMPTY(&fixture->replica.reads)) { /* So do reads. */
+    /* Completes all queued proposals, renewals and leader operations. */
+    fake_turn(&fixture->replica.turn); /* Complete the proposals that are still pending. */
+    while (!TAILQ_EMPTY(&fixture->replica.reads)) { /* Fail the reads that are still pending. */
         struct replica_read *read = TAILQ_FIRST(&fixture->replica.reads);
 
         TAILQ_REMOVE(&fixture->replica.reads, read, entry);
@@ -559,7 +568,7 @@ static void http_fixture_close(struct http_fixture *fixture)
     (void)uv_run(&fixture->loop, UV_RUN_DEFAULT);
     const int rc = uv_loop_close(&fixture->loop);
 
-    assert(rc == 0); /* Nothing was left open. */
+    assert(rc == 0); /* No handle may be left open. */
     (void)rc;
     session_timers_free(fixture->replica.timers);
     assert(watch_table_count(fixture->server.watches) == 0);
@@ -576,7 +585,8 @@ static void http_fixture_close(struct http_fixture *fixture)
     (void)rmdir(fixture->dir);
 }
 
-/* The service as the catalog has it: "id name tag,tag port", "" if it does not. */
+/* Returns a service in the catalog as "id name tag,tag port", or "" if it is not registered. The
+ * text is valid until the next call. */
 static inline const char *fake_service_says(struct replica *replica, const char *node,
                                             const char *id)
 {
@@ -607,7 +617,8 @@ static inline const char *fake_service_says(struct replica *replica, const char 
     return text;
 }
 
-/* "status: output" of a check in the catalog, "" if it is not there. */
+/* Returns a check in the catalog as "status: output", or "" if it is not registered. The text is
+ * valid until the next call. */
 static inline const char *fake_check_says(struct replica *replica, const char *node, const char *id)
 {
     static char text[512];
@@ -627,7 +638,7 @@ static inline const char *fake_check_says(struct replica *replica, const char *n
     return text;
 }
 
-/* Writes a key as a client would, with an index of its own. */
+/* Sets a key at the next Raft index, as a client's write would. */
 static inline void http_fixture_put(struct http_fixture *fixture, const char *key,
                                     const char *value, size_t size)
 {

@@ -1,8 +1,8 @@
 #ifndef TESTS_UNIT_SUPPORT_KV_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_KV_FIXTURE_H
 
-/* A store in a folder of its own for one test, a seeded generator, and checks that name the error.
- * Include after cmocka.h. */
+/* Fixture with a store in a temporary directory, a seeded random number generator, and assertions
+ * that print the store's error text. Include this file after cmocka.h. */
 
 #include <dirent.h>
 #include <stdint.h>
@@ -18,7 +18,7 @@
 struct fixture {
     char dir[64];
     struct store *store;
-    bool wiped; /* by the last open */
+    bool wiped; /* whether the last store_open wiped the store */
 };
 
 #define check_rc(expression, expected)                                                             \
@@ -72,7 +72,7 @@ static inline void fixture_deinit(struct fixture *fixture)
     fixture_remove_dir(fixture);
 }
 
-/* xorshift64*: the same numbers on every machine. */
+/* Returns the next xorshift64* number. The sequence is the same on every machine. */
 static inline uint64_t fixture_random(uint64_t *seed)
 {
     *seed ^= *seed >> 12;

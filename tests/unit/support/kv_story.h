@@ -1,9 +1,10 @@
 #ifndef TESTS_UNIT_SUPPORT_KV_STORY_H
 #define TESTS_UNIT_SUPPORT_KV_STORY_H
 
-/* Stories of key-value entries: commands in, the store's own words out, compared as text. Each
- * command that writes is a transaction of its own at the next index (1, 2, ...); what it notes is
- * told after its result, "!key" for an entry, "!sessions" for the table. Include after cmocka.h. */
+/* Table-driven tests of the key-value store. A "story" is a list of commands, each with its
+ * expected output as text. Each write command runs in its own transaction at the next index (1, 2,
+ * ...). Its output is the result, followed by the changes that it reported: "!key" for an entry and
+ * "!sessions" for the session table. Include this file after cmocka.h. */
 
 #include <inttypes.h>
 #include <string.h>
@@ -21,15 +22,15 @@ struct story {
     struct fixture fixture;
     struct store_txn txn;
     uint64_t index;
-    char words[STORY_WORDS_MAX][64]; /* the command; missing ones are empty */
+    char words[STORY_WORDS_MAX][64]; /* the words of the current command; unused ones are empty */
     struct buffer out;
 };
 
-/* Runs one command inside story->txn, writing to story->out. False when it knows no such command.
- */
+/* Runs one command in story->txn and writes its output to story->out. Returns false if it does not
+ * know the command. */
 typedef bool (*story_run)(struct story *story);
 
-/* The word as a key or a value; "-" is the empty one. */
+/* Returns a word of the command as a key or value. The word "-" stands for the empty string. */
 static inline struct slice story_slice(const struct story *story, size_t word)
 {
     return strcmp(story->words[word], "-") == 0 ? SLICE_EMPTY : text(story->words[word]);
@@ -40,7 +41,8 @@ static inline uint64_t story_number(const struct story *story, size_t word)
     return strtoull(story->words[word], NULL, 10);
 }
 
-/* Sessions are called by a letter or digit, of which their id consists. */
+/* Returns the session ID that a word of the command stands for. A session is named by one letter or
+ * digit, and its ID is that character repeated. */
 static inline struct uuid story_uuid(const struct story *story, size_t word)
 {
     struct uuid uuid;
@@ -90,7 +92,7 @@ static inline void story_list(struct story *story)
     kv_scan_end(&scan);
 }
 
-/* The keys that a session holds. */
+/* Prints the keys that a session holds. */
 static inline void story_held(struct story *story)
 {
     const struct uuid id = story_uuid(story, 1);
@@ -107,7 +109,8 @@ static inline void story_held(struct story *story)
     store_scan_end(&scan);
 }
 
-/* Looked through two at a time, whatever is asked for. */
+/* Returns the highest tombstone index under `prefix`. The scan proceeds in steps of two tombstones,
+ * so that the tests also exercise resuming it. */
 static inline uint64_t story_tombstone(struct story *story, struct slice prefix)
 {
     struct buffer from = {0};
@@ -144,8 +147,9 @@ static inline bool story_run_kv_read(struct story *story)
     return true;
 }
 
-/* set KEY VALUE [FLAGS], cas INDEX KEY VALUE, lock|unlock SESSION KEY VALUE [FLAGS], clear KEY,
- * delete KEY, delete-cas INDEX KEY, delete-prefix PREFIX, reap INDEX. */
+/* Runs one of these write commands: set KEY VALUE [FLAGS], cas INDEX KEY VALUE, lock|unlock SESSION
+ * KEY VALUE [FLAGS], clear KEY, delete KEY, delete-cas INDEX KEY, delete-prefix PREFIX, reap
+ * INDEX. */
 static inline bool story_run_kv_write(struct story *story)
 {
     const char *verb = story->words[0];
@@ -219,6 +223,8 @@ static inline void story_split(struct story *story, const char *command)
     }
 }
 
+/* Runs one line, as a write command if `write` knows it and as a read command otherwise. Fails the
+ * test unless the output is the expected text. */
 static inline void story_step(struct story *story, const struct story_line *line, story_run write,
                               story_run read)
 {

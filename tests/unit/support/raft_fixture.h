@@ -1,7 +1,8 @@
 #ifndef TESTS_UNIT_SUPPORT_RAFT_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_RAFT_FIXTURE_H
 
-/* One core, server 1, in virtual time; the test plays the disk and the other servers. */
+/* Fixture that runs a single Raft core, with ID 1, in virtual time. The test acts as the disk and
+ * as the other servers. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -19,7 +20,7 @@ enum {
     CORE_LEASE_MS = 80,
     CORE_START_MS = 1000,
     CORE_INFLIGHT_MAX = 3,
-    CORE_BATCH_MAX = 4, /* entries of one append request */
+    CORE_BATCH_MAX = 4, /* maximum number of entries in one append request */
     CORE_UNCOMMITTED_MAX = 40,
     CORE_LOG_MAX = 64,
 };
@@ -27,16 +28,16 @@ enum {
 struct core {
     struct raft *raft;
     uint64_t now_ms;
-    struct raft_update update; /* of the last step */
+    struct raft_update update; /* output of the last step */
 };
 
-/* The state that a core starts with. */
+/* The initial state of a core. */
 struct core_start {
-    size_t servers;     /* ids 1..servers; 0: no configuration */
-    bool self_no_voter; /* server 1 has no vote */
+    size_t servers;     /* the servers have IDs 1..servers; 0 means no configuration */
+    bool self_no_voter; /* server 1 is a non-voter */
     raft_term term;
     raft_id vote;
-    raft_term log[CORE_LOG_MAX]; /* terms of the entries; 0 ends it */
+    raft_term log[CORE_LOG_MAX]; /* the term of each entry, terminated by 0 */
     raft_index commit_index;
     uint64_t seed;
 };
@@ -69,7 +70,8 @@ static inline struct raft_options core_options(uint64_t seed)
                                  .election_ms = CORE_ELECTION_MS,
                                  .heartbeat_ms = CORE_HEARTBEAT_MS,
                                  .lease_ms = CORE_LEASE_MS,
-                                 .append_bytes_max = CORE_BATCH_MAX, /* A command is one byte. */
+                                 /* Each command is one byte long. */
+                                 .append_bytes_max = CORE_BATCH_MAX,
                                  .inflight_max = CORE_INFLIGHT_MAX,
                                  .uncommitted_max = CORE_UNCOMMITTED_MAX,
                                  .batch_end = core_batch_end};
@@ -117,14 +119,14 @@ static inline void core_step(struct core *core, struct raft_event *event)
     assert_int_equal(core_try(core, event), RAFT_OK);
 }
 
-/* Lets `ms` pass, then ticks. */
+/* Advances the clock by `ms` and delivers a tick. */
 static inline void core_tick(struct core *core, uint64_t ms)
 {
     core->now_ms += ms;
     core_step(core, &(struct raft_event){.type = RAFT_EVENT_TICK});
 }
 
-/* Ticks at the deadline. */
+/* Advances the clock to the core's next deadline and delivers a tick. */
 static inline void core_deadline(struct core *core)
 {
     core_tick(core, 0);
@@ -152,7 +154,8 @@ static inline void core_receive(struct core *core, struct raft_message message)
     assert_int_equal(core_try_receive(core, message, NULL), RAFT_OK);
 }
 
-/* An append request with entries after `prev_index`, their terms ended by 0. */
+/* Delivers an append request and returns the result of raft_step. `terms` lists the terms of the
+ * entries that follow `prev_index`, terminated by 0. It may be NULL for a heartbeat. */
 static inline int core_try_append(struct core *core, struct raft_message message,
                                   const raft_term *terms)
 {
@@ -200,7 +203,8 @@ static inline void core_read(struct core *core, uint64_t token, bool quorum)
                         .type = RAFT_EVENT_READ, .read_token = token, .read_quorum = quorum});
 }
 
-/* The last step's n-th message of that type to `to`, from 0; NULL if there are not so many. */
+/* Returns the n-th message of `type` (counting from 0) that the last step sent to server `to`, or
+ * NULL if there is no such message. */
 static inline const struct raft_message *
 core_sent_nth(const struct core *core, enum raft_message_type type, raft_id to, size_t n)
 {
@@ -219,8 +223,8 @@ static inline const struct raft_message *core_sent(const struct core *core,
     return core_sent_nth(core, type, to, 0);
 }
 
-/* Through an election to leadership of the next term: votes of 2 and, of five, 3. The no-op is not
- * durable yet. */
+/* Makes the core win the election for the next term, with votes from just enough of the other
+ * servers. On return, the new leader's no-op entry is not durable yet. */
 static inline void core_elect(struct core *core)
 {
     const size_t servers = raft_configuration(core->raft)->count;
@@ -244,7 +248,8 @@ static inline void core_elect(struct core *core)
     assert_int_equal(core->update.role, RAFT_LEADER);
 }
 
-/* A follower's answer: all up to `match_index` is durable there. */
+/* Delivers a response in which follower `from` reports that its log is durable up to
+ * `match_index`. */
 static inline void core_acknowledge(struct core *core, raft_id from, raft_index match_index,
                                     uint64_t round)
 {
@@ -256,7 +261,8 @@ static inline void core_acknowledge(struct core *core, raft_id from, raft_index 
                                              .round = round});
 }
 
-/* A leader of three whose no-op is durable and committed. */
+/* Makes the core the leader of a three-server cluster, with its no-op entry durable and
+ * committed. */
 static inline void core_lead(struct core *core)
 {
     core_elect(core);

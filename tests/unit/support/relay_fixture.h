@@ -1,8 +1,8 @@
 #ifndef TESTS_UNIT_SUPPORT_RELAY_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_RELAY_FIXTURE_H
 
-/* A client agent in front of two servers, all on one loop; the servers share their store, as if
- * each had applied the same log. Included after <cmocka.h>. */
+/* Fixture with a client agent in front of two servers, all on one event loop. The servers share one
+ * store, as if both had applied the same log. Include this file after <cmocka.h>. */
 
 #include "server/forward/upstream.h"
 #include "server/net/port.h"
@@ -12,21 +12,21 @@ enum { RELAY_SERVERS = 2, RELAY_HOLD_MS = 700 };
 
 struct relay_server {
     struct port *port;
-    struct http_server *http; /* NULL: it is dead */
+    struct http_server *http; /* NULL once the server has been killed */
     char name[16];
 };
 
 struct relay {
-    struct http_fixture fixture; /* its port is the agent's */
+    struct http_fixture fixture; /* fixture.port is the agent's HTTP port */
     struct relay_server servers[RELAY_SERVERS];
-    uint16_t direct_port; /* HTTP of the first server */
+    uint16_t direct_port; /* HTTP port of the first server */
     struct upstream *upstream;
     struct http_server *agent;
 };
 
 static const struct http_route *const relay_routes[] = {http_relay_routes, NULL};
 
-/* The servers from `first` on are known to the agent. */
+/* Sets the agent's server list to the `count` servers that start at index `first`. */
 HELPER void relay_know(struct relay *relay, size_t first, size_t count)
 {
     struct upstream_server known[RELAY_SERVERS] = {{.port = 0}};
@@ -42,7 +42,7 @@ HELPER void relay_know(struct relay *relay, size_t first, size_t count)
     upstream_set_servers(relay->upstream, known, count);
 }
 
-/* The server that the agent uses. */
+/* Waits until the agent has chosen a server, and returns that server. */
 HELPER struct relay_server *relay_used(struct relay *relay)
 {
     turn_until(&relay->fixture, upstream_server_name(relay->upstream) != NULL);

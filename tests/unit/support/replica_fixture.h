@@ -1,9 +1,9 @@
 #ifndef TESTS_UNIT_SUPPORT_REPLICA_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_REPLICA_FIXTURE_H
 
-/* Servers in one process, on one loop: replica and membership of each, over real links, logs and
- * stores, without agent, HTTP and DNS. Include after cmocka.h; such a program ignores SIGPIPE, as
- * the server does. */
+/* Fixture that runs a cluster of servers in one process, on one event loop. Each server has a
+ * replica and a membership, with real connections, logs and stores, but no agent, HTTP or DNS.
+ * Include this file after cmocka.h. The test program must ignore SIGPIPE, as the server does. */
 
 #include <arpa/inet.h>
 #include <stdio.h>
@@ -18,40 +18,42 @@
 
 enum { CLUSTER_SERVERS_MAX = 6, CLUSTER_WAIT_MS_MAX = 120 * 1000 };
 
-/* rpc_hold_timeout: longer than any election takes, also on a busy machine. */
+/* The value of rpc_hold_timeout. It is longer than any election, even on a busy machine. */
 enum { CLUSTER_HOLD_MS = 60 * 1000 };
 
-/* How long a server that joins must be healthy before it gets a vote. */
+/* How long a joining server must be healthy before it becomes a voter. */
 enum { CLUSTER_STABLE_MS = 1000, CLUSTER_NEVER_STABLE_MS = 3600 * 1000 };
 
-/* What is left at 0 is as usual: */
+/* Describes the cluster to start. A field that is left at 0 gets its default. */
 struct cluster_plan {
     int servers;
-    int expect;               /* so many form the cluster; all of them */
-    int stable_ms;            /* CLUSTER_STABLE_MS */
-    uint32_t raft_multiplier; /* 1; more has leaders endure more of a busy machine */
+    int expect;    /* bootstrap_expect; the default is `servers` */
+    int stable_ms; /* server stabilization time; the default is CLUSTER_STABLE_MS */
+    /* The default is 1. A higher value keeps the leader stable on a busy machine. */
+    uint32_t raft_multiplier;
 };
 
 struct cluster_server {
     struct link_identity self;
-    struct replica_options options; /* `self` is filled in when it starts */
-    size_t join_count;              /* so many of cluster.joins */
-    struct watch_table *watches;    /* NULL: there is no such server */
-    struct replica *replica;        /* NULL: it is stopped */
+    struct replica_options options; /* cluster_start fills in options.self */
+    size_t join_count;              /* number of addresses from cluster.joins to join */
+    struct watch_table *watches;    /* NULL if this slot is unused */
+    struct replica *replica;        /* NULL while the server is stopped */
     struct membership *membership;
     struct store *store;
 };
 
 struct cluster {
     uv_loop_t loop;
-    uv_timer_t tick; /* so that no turn of the loop waits for long */
+    uv_timer_t tick; /* wakes the event loop regularly, so that it never blocks for long */
     struct cluster_server servers[CLUSTER_SERVERS_MAX];
-    int held[CLUSTER_SERVERS_MAX][2]; /* sockets that hold their ports */
+    int held[CLUSTER_SERVERS_MAX][2]; /* sockets that reserve each server's two ports */
     struct cluster_plan plan;
-    int open;                /* calls that have not been answered */
-    int writes_failed;       /* and how the last one did: */
-    char write_failure[128]; /* empty if its own result says so */
-    int target;              /* the server that a condition is about */
+    int open;          /* number of requests that are still pending */
+    int writes_failed; /* number of writes that failed */
+    /* The error of the last failed write. It is empty if the state machine rejected the command. */
+    char write_failure[128];
+    int target; /* the server that the target_* conditions examine */
 
     char dir[64];
     char dirs[CLUSTER_SERVERS_MAX][96];
@@ -61,10 +63,11 @@ struct cluster {
 
 typedef bool cluster_condition(struct cluster *cluster);
 
-/* --- servers --- */
+/* --- starting and stopping servers --- */
 
-/* A free port of the address, bound by a socket that never listens: a server can listen there as
- * often as it likes, and nobody else is given it. Returns the socket. */
+/* Reserves a free port on `address` by binding a socket that never listens, and returns the socket.
+ * A server can listen on that port any number of times, and the kernel does not assign it to
+ * another process. */
 static inline int cluster_hold_port(const char *address, uint16_t *port)
 {
     const int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -91,7 +94,7 @@ static inline void cluster_release_ports(struct cluster *cluster, int which)
     }
 }
 
-/* Gives a stopped server other ports than it had, if it had any. */
+/* Reserves new ports for a stopped server and releases its old ones, if it had any. */
 static inline void cluster_take_ports(struct cluster *cluster, int which)
 {
     struct link_identity *self = &cluster->servers[which].self;
@@ -102,8 +105,8 @@ static inline void cluster_take_ports(struct cluster *cluster, int which)
     memcpy(cluster->held[which], held, sizeof(held));
 }
 
-/* What a server is started with. Its address follows from the process, so that nobody gossips with
- * another program's servers. */
+/* Sets up the identity and options of a server. Its loopback address is derived from the process
+ * ID, so that it never gossips with the servers of another test program. */
 static inline void cluster_prepare(struct cluster *cluster, int which)
 {
     const unsigned pid = (unsigned)getpid();
@@ -131,7 +134,7 @@ static inline void cluster_prepare(struct cluster *cluster, int which)
         .raft_multiplier = cluster->plan.raft_multiplier,
         .rpc_hold_timeout_ms = CLUSTER_HOLD_MS,
         .state_bytes_max = 1 << 30,
-        .limits = {.snapshot_threshold = 500, /* several in each longer test */
+        .limits = {.snapshot_threshold = 500, /* low, so that longer tests take several snapshots */
                    .snapshot_interval_ms = 100,
                    .trailing_logs = 100},
         .watches = server->watches,
@@ -195,7 +198,7 @@ static inline void cluster_stop_all(struct cluster *cluster)
     }
 }
 
-/* Deletes what a stopped server has on its disk. */
+/* Deletes the data directory of a stopped server. */
 static inline void cluster_wipe(struct cluster *cluster, int which)
 {
     char command[128];
@@ -210,6 +213,7 @@ static inline void cluster_on_tick(uv_timer_t *timer)
     (void)timer;
 }
 
+/* Starts the servers of `plan` without waiting for a leader. Free the result with cluster_free. */
 static inline struct cluster *cluster_new_as(struct cluster_plan plan)
 {
     struct cluster *cluster = calloc(1, sizeof(*cluster));
@@ -235,7 +239,7 @@ static inline struct cluster *cluster_new_as(struct cluster_plan plan)
     return cluster;
 }
 
-/* Starts one more server, which joins the others; returns which. */
+/* Starts an additional server that joins the others, and returns its index. */
 static inline int cluster_grow(struct cluster *cluster)
 {
     int which = 0;
@@ -269,7 +273,7 @@ static inline void cluster_free(struct cluster *cluster)
     free(cluster);
 }
 
-/* --- time --- */
+/* --- waiting --- */
 
 static inline void cluster_wait_named(struct cluster *cluster, cluster_condition *condition,
                                       const char *name)
@@ -284,11 +288,11 @@ static inline void cluster_wait_named(struct cluster *cluster, cluster_condition
     }
 }
 
-/* Runs the loop until the condition holds, as it does on return; fails the test after
- * CLUSTER_WAIT_MS_MAX. */
+/* Runs the event loop until the condition holds. The condition still holds on return. Fails the
+ * test after CLUSTER_WAIT_MS_MAX. */
 #define cluster_wait(cluster, condition) cluster_wait_named(cluster, condition, #condition)
 
-/* Runs the loop for a while, for what must not happen in it. */
+/* Runs the event loop for `ms`. Use this to check that something does not happen. */
 static inline void cluster_run(struct cluster *cluster, uint64_t ms)
 {
     const uint64_t start_ms = uv_hrtime() / 1000000;
@@ -300,7 +304,8 @@ static inline void cluster_run(struct cluster *cluster, uint64_t ms)
 
 /* --- conditions --- */
 
-/* The leader of the latest term, -1: none. One of an earlier term may not have heard of it yet. */
+/* Returns the index of the leader with the highest term, or -1 if there is none. The term matters
+ * because a deposed leader may not know yet that it was replaced. */
 static inline int leader_of(struct cluster *cluster)
 {
     int leader = -1;
@@ -361,14 +366,14 @@ static inline bool all_is_answered(struct cluster *cluster)
     return cluster->open == 0;
 }
 
-/* Waits until there is a leader; returns which server it is. */
+/* Waits until all running servers know a leader, and returns the leader's index. */
 static inline int cluster_leader(struct cluster *cluster)
 {
     cluster_wait(cluster, all_know_a_leader);
     return leader_of(cluster);
 }
 
-/* `count` servers that form a cluster and have a leader. */
+/* Starts a cluster of `count` servers and waits for a leader. Free the result with cluster_free. */
 static inline struct cluster *cluster_new(int count)
 {
     struct cluster *cluster = cluster_new_as((struct cluster_plan){.servers = count});
@@ -387,8 +392,8 @@ struct cluster_write {
 
 static inline void cluster_write_send(struct cluster_write *write);
 
-/* A busy machine may elect another leader at any time, and then nobody knows what became of what
- * was under way to the last one: it is sent once more, as a client would. */
+/* Completes a write. On a busy machine the leader can change at any time, and the outcome of a
+ * write in flight is then unknown. Such a write is sent again, as a client would do. */
 static inline void cluster_on_written(void *context, enum replica_error error,
                                       const struct command_result *result)
 {
@@ -415,8 +420,8 @@ static inline void cluster_write_send(struct cluster_write *write)
                     cluster_on_written, write);
 }
 
-/* Sends a command through a server, and empties the buffer for the next one. It must be one that
- * may be done twice. */
+/* Proposes a command through server `which`. Takes over the contents of `command` and leaves the
+ * buffer empty. The command must be idempotent, because it may be retried. */
 static inline void cluster_propose(struct cluster *cluster, int which, struct buffer *command)
 {
     struct cluster_write *write = calloc(1, sizeof(*write));
@@ -439,7 +444,7 @@ static inline void cluster_put(struct cluster *cluster, int which, const char *k
     buffer_deinit(&command);
 }
 
-/* Waits for what was sent to be answered; nothing may have failed. */
+/* Waits until all pending writes have completed. Fails the test if any of them failed. */
 static inline void cluster_written(struct cluster *cluster)
 {
     cluster_wait(cluster, all_is_answered);
@@ -449,8 +454,8 @@ static inline void cluster_written(struct cluster *cluster)
     }
 }
 
-/* Writes 100 keys and waits until all have them, for those who come later or lose them to have
- * something to catch up with. */
+/* Writes 100 keys and waits until all servers have them. A server that joins later, or loses its
+ * data, then has something to catch up on. */
 static inline void cluster_fill(struct cluster *cluster)
 {
     const int leader = cluster_leader(cluster);
@@ -467,7 +472,8 @@ static inline void cluster_fill(struct cluster *cluster)
 
 /* --- configurations --- */
 
-/* The place of server `which` in the configuration that server `by` has; NULL if it has none. */
+/* Returns the entry for server `which` in the Raft configuration of server `by`, or NULL if there
+ * is no such entry. */
 static inline const struct raft_server *place_of(struct cluster *cluster, int by, int which)
 {
     const struct raft_configuration *configuration =
@@ -481,7 +487,7 @@ static inline const struct raft_server *place_of(struct cluster *cluster, int by
     return NULL;
 }
 
-/* The voters of the configuration that a server has. */
+/* Stores the IDs of the voters in the configuration of server `which`, and returns their number. */
 static inline size_t voters_of(struct cluster *cluster, int which, raft_id ids[RAFT_SERVERS_MAX])
 {
     const struct raft_configuration *configuration =
@@ -496,7 +502,7 @@ static inline size_t voters_of(struct cluster *cluster, int which, raft_id ids[R
     return count;
 }
 
-/* Whether a server has a vote by its own configuration. */
+/* Returns whether a server is a voter according to its own configuration. */
 static inline bool has_vote(struct cluster *cluster, int which)
 {
     const struct raft_server *place = place_of(cluster, which, which);
@@ -504,7 +510,7 @@ static inline bool has_vote(struct cluster *cluster, int which)
     return place != NULL && place->voter;
 }
 
-/* By the leader's configuration and its own. */
+/* Returns whether the target server is a voter in both the leader's configuration and its own. */
 static inline bool target_votes(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
@@ -526,7 +532,7 @@ static inline raft_id raft_id_of(const struct cluster *cluster, int which)
     return peers_id(&cluster->servers[which].self.id);
 }
 
-/* The text is valid until the next call. */
+/* Returns the node ID of a server as text. The text is valid until the next call. */
 static inline const char *node_id_of(struct cluster *cluster, int which)
 {
     static char text[UUID_TEXT_BYTES + 1];

@@ -1,8 +1,8 @@
 #ifndef TESTS_UNIT_SUPPORT_SNAPSHOT_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_SNAPSHOT_FIXTURE_H
 
-/* A folder of snapshots beside a store of every kind of record, for the tests of snapshots. Include
- * after cmocka.h. */
+/* Fixture for the snapshot tests: a snapshot directory, and a store that can be filled with records
+ * of every table. Include this file after cmocka.h. */
 
 #include <fcntl.h>
 #include <string.h>
@@ -11,7 +11,7 @@
 #include "tests/unit/support/kv_fixture.h"
 
 struct snapshot_fixture {
-    struct fixture store; /* its store.store */
+    struct fixture store; /* the store itself is store.store */
     char path[80];
     struct snapshot_dir *dir;
     struct raft_configuration configuration;
@@ -73,7 +73,7 @@ static inline void snapshot_fixture_deinit(struct snapshot_fixture *fixture)
     fixture_deinit(&fixture->store);
 }
 
-/* Files of the folder whose names end with `end`. */
+/* Counts the files in the directory `path` whose names end with `end`. */
 static inline size_t snapshot_files(const char *path, const char *end)
 {
     size_t count = 0;
@@ -88,9 +88,10 @@ static inline size_t snapshot_files(const char *path, const char *end)
     return count;
 }
 
-/* Puts `count` records of every table, long and empty keys and large values among them, with bytes
- * that follow from the seed; applied up to (term, index). Backwards when told: the order in which
- * they come must not matter. */
+/* Writes `count` records to every table and sets the applied position to (term, index). The records
+ * include long keys, an empty key and large values, and their contents depend only on `seed`.
+ * `backwards` reverses the insertion order, so that a test can show that the order does not
+ * matter. */
 static inline void snapshot_fill(struct store *store, uint64_t seed, int count, bool backwards,
                                  uint64_t term, uint64_t index)
 {
@@ -122,6 +123,7 @@ static inline void snapshot_fill(struct store *store, uint64_t seed, int count, 
     store_changes_free(&txn);
 }
 
+/* Returns the checksum of the store, and reports its applied position in `term` and `index`. */
 static inline uint64_t snapshot_sum(struct store *store, uint64_t *term, uint64_t *index)
 {
     struct store_txn txn;
@@ -139,6 +141,7 @@ struct file_bytes {
     size_t size;
 };
 
+/* Reads the whole file of the snapshot `meta`. The caller frees the returned data. */
 static inline struct file_bytes snapshot_bytes(const struct snapshot_fixture *fixture,
                                                const struct snapshot_meta *meta)
 {
@@ -159,6 +162,7 @@ static inline struct file_bytes snapshot_bytes(const struct snapshot_fixture *fi
     return bytes;
 }
 
+/* Creates or overwrites the file of the snapshot `meta` with the given bytes. */
 static inline void snapshot_put_file(const struct snapshot_fixture *fixture,
                                      const struct snapshot_meta *meta, const char *data,
                                      size_t size)

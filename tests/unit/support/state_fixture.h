@@ -1,7 +1,7 @@
 #ifndef TESTS_UNIT_SUPPORT_STATE_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_STATE_FIXTURE_H
 
-/* A store in a folder of its own under /tmp, for the tests of the state machine. */
+/* Fixture for the state machine tests: a store in its own temporary directory under /tmp. */
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,8 +1,8 @@
 #ifndef TESTS_UNIT_SUPPORT_STREAM_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_STREAM_FIXTURE_H
 
-/* Two streams on one loop that are connected over the loopback network, plain or in TLS. Included
- * after <cmocka.h>. */
+/* Fixture with two streams on one event loop that are connected over loopback, with or without TLS.
+ * Include this file after <cmocka.h>. */
 
 #include <openssl/pem.h>
 #include <stdlib.h>
@@ -13,21 +13,21 @@
 #include "server/net/tls.h"
 #include "tests/unit/support/tls_fixture.h"
 
-/* Not every program uses all of them. */
+/* Marks a helper function that some test programs do not use. */
 #define HELPER __attribute__((unused)) static
 
 enum { ROOM_BYTES = 64 * 1024 };
 
-/* What one side has seen. */
+/* One end of the connection, and the events that it has seen. */
 struct end {
     struct stream stream;
     struct buffer in;
-    size_t room_bytes; /* offered for each read */
-    bool stops;        /* reads once, and then waits to be started */
-    bool up;           /* connected, and secure if it is to be */
-    unsigned closed;   /* calls of on_close */
+    size_t room_bytes; /* buffer size offered for each read */
+    bool stops;        /* if set, reading stops after each read until the test restarts it */
+    bool up;           /* connected, and the TLS handshake (if any) is complete */
+    unsigned closed;   /* number of on_close calls */
     int status;        /* the last error, or UV_EOF */
-    struct tls *tls;   /* to be used when connected */
+    struct tls *tls;   /* TLS session to start once connected */
 };
 
 struct pair {
@@ -35,7 +35,7 @@ struct pair {
     struct stream_listener listener;
     bool listener_closed;
     struct end client, server;
-    struct tls_context *context; /* NULL: plain */
+    struct tls_context *context; /* NULL for a connection without TLS */
     char folder[32];
 };
 
@@ -97,7 +97,7 @@ static const struct stream_handlers end_handlers = {
     .on_close = end_on_close,
 };
 
-/* Runs the loop until the condition holds. */
+/* Runs the event loop until the condition holds. */
 #define loop_until(loop, condition)                                                                \
     do {                                                                                           \
         while (!(condition)) {                                                                     \
@@ -120,7 +120,8 @@ static void pair_on_listener_closed(struct stream_listener *listener)
     ((struct pair *)listener->context)->listener_closed = true;
 }
 
-/* A context whose certificate, for `name`, is its only authority, too. */
+/* Creates a TLS context with a self-signed certificate for `name`. That certificate is also the
+ * only CA that the context trusts. Free the result with tls_context_free. */
 HELPER struct tls_context *pair_context(struct pair *pair, const char *name)
 {
     char certificate[64], key[64];
@@ -148,7 +149,7 @@ HELPER struct tls_context *pair_context(struct pair *pair, const char *name)
     return context;
 }
 
-/* Everything but the connection. */
+/* Sets up the event loop and the listener, but does not connect. */
 HELPER void pair_init(struct pair *pair)
 {
     struct sockaddr_storage address;
@@ -190,7 +191,7 @@ HELPER void pair_open(struct pair *pair, bool secure)
     loop_until(&pair->loop, pair->client.up && pair->server.up);
 }
 
-/* Closes what is open, and asserts that nothing is left. */
+/* Closes both streams and the listener, and checks that no handle is left open. */
 HELPER void pair_shut(struct pair *pair)
 {
     stream_close(&pair->client.stream);

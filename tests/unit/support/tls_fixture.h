@@ -1,15 +1,15 @@
 #ifndef TESTS_UNIT_SUPPORT_TLS_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_TLS_FIXTURE_H
 
-/* A TLS server in memory: what arrived is written to `in`, what it has to say is read from `out`.
- * Include after cmocka.h. */
+/* Fixture with an in-memory TLS server. The test writes the client's bytes to `in` and reads the
+ * server's bytes from `out`. Include this file after cmocka.h. */
 
 #include <openssl/evp.h>
 #include <openssl/ssl.h>
 #include <openssl/x509v3.h>
 #include <stdio.h>
 
-/* The other side, with a certificate that it signed itself. */
+/* The TLS server, which has a self-signed certificate. */
 struct tls_peer {
     SSL_CTX *context;
     SSL *ssl;

@@ -1,8 +1,8 @@
 #ifndef TESTS_UNIT_SUPPORT_WAL_FIXTURE_H
 #define TESTS_UNIT_SUPPORT_WAL_FIXTURE_H
 
-/* What the tests of the log share: a log in a folder of its own, entries whose bytes follow from
- * index and term, and folders that are copied and damaged. */
+/* Fixture for the write-ahead log tests. It provides a log in a temporary directory, entries whose
+ * payload is derived from their index and term, and helpers to copy and damage segment files. */
 
 #include <dirent.h>
 #include <errno.h>
@@ -25,10 +25,11 @@
 
 enum { TEST_SEGMENT_BYTES = 16 * 1024, TEST_PAYLOAD_BYTES_MAX = 300, TEST_PATH_BYTES_MAX = 600 };
 
-/* --- the test that runs --- */
+/* --- state of the running test --- */
 
-static char test_dir[TEST_PATH_BYTES_MAX]; /* its folder */
-static struct wal_files test_files;        /* what its log calls: a program may change them */
+static char test_dir[TEST_PATH_BYTES_MAX]; /* the directory of the log */
+/* the file operations that the log uses; a test may replace them */
+static struct wal_files test_files;
 
 static inline void test_dir_remove(const char *dir)
 {
@@ -66,10 +67,10 @@ static inline int test_teardown(void **state)
     return 0;
 }
 
-/* `setup` is test_setup, or calls it. */
+/* Declares a test. `setup` must be test_setup or a function that calls it. */
 #define wal_unit_test(test, setup) cmocka_unit_test_setup_teardown(test, setup, test_teardown)
 
-/* --- a log --- */
+/* --- the log under test --- */
 
 struct test_log {
     struct wal_options options;
@@ -78,7 +79,7 @@ struct test_log {
     uint64_t sequence;
     char message[WAL_ERROR_BYTES_MAX];
 
-    pthread_mutex_t lock; /* over what the writer thread reports */
+    pthread_mutex_t lock; /* protects the fields below, which the writer thread updates */
     pthread_cond_t change;
     uint64_t durable;
     bool failed;
@@ -118,7 +119,7 @@ static inline void test_on_full(void *context, bool full)
     pthread_mutex_unlock(&log->lock);
 }
 
-/* A log in the test's folder, on its calls. */
+/* Prepares the options for a log that uses test_dir and test_files. Does not open the log. */
 static inline void test_log_init(struct test_log *log)
 {
     memset(log, 0, sizeof(*log));
@@ -158,6 +159,7 @@ static inline void test_log_close(struct test_log *log)
     log->wal = NULL;
 }
 
+/* Writes the payload of the entry (index, term) to `out`, and returns its size. */
 static inline size_t test_payload(raft_index index, raft_term term, uint8_t *out)
 {
     size_t size = (size_t)((index * 37 + term * 11) % TEST_PAYLOAD_BYTES_MAX);
@@ -167,7 +169,8 @@ static inline size_t test_payload(raft_index index, raft_term term, uint8_t *out
     return size;
 }
 
-/* Writes entries first..first+count-1 of `term` as one write. */
+/* Writes the entries first..first+count-1 of `term` in a single write, after truncating the log at
+ * `truncate_from` unless that is 0. Returns the result of wal_write. */
 static inline int test_log_write(struct test_log *log, raft_index truncate_from, raft_index first,
                                  size_t count, raft_term term)
 {
@@ -198,7 +201,7 @@ static inline int test_log_vote(struct test_log *log, raft_term term, raft_id vo
     return wal_write(log->wal, &write);
 }
 
-/* wal_trim, with a snapshot that covers what it forgets. */
+/* Calls wal_trim, after telling the log that a snapshot covers the entries to be removed. */
 static inline int test_log_trim(struct test_log *log, raft_index index)
 {
     const raft_index last = wal_last_index(log->wal);
@@ -242,11 +245,12 @@ static inline void test_log_wait_full(struct test_log *log, bool full)
     pthread_mutex_unlock(&log->lock);
 }
 
-/* Appends one write and waits for it: a batch of its own. */
+/* Appends entries and waits until they are durable, so that they form a batch of their own. */
 static inline void test_log_batch(struct test_log *log, raft_index first, size_t count,
                                   raft_term term)
 {
     assert_int_equal(test_log_write(log, 0, first, count, term), WAL_OK);
+    /* Waits until all writes are durable or the log has failed. */
     test_log_wait(log);
     assert_false(test_log_failed(log));
 }
@@ -277,7 +281,7 @@ static inline void test_log_check_range(struct test_log *log, raft_index first, 
     }
 }
 
-/* --- folders --- */
+/* --- segment files --- */
 
 struct test_bytes {
     uint8_t *data;
@@ -317,7 +321,8 @@ static inline void test_file_write(uint64_t id, const uint8_t *data, size_t size
     (void)close(fd);
 }
 
-/* How many segments are in the folder, and the highest id, 0 for none. */
+/* Returns the number of segments in test_dir. Stores the highest segment ID in `last`, or 0 if
+ * there are no segments. */
 static inline size_t test_segments(uint64_t *last)
 {
     size_t count = 0;
@@ -349,7 +354,7 @@ static inline size_t test_segment_count(void)
     return test_segments(&last);
 }
 
-/* All segments of a folder as they are now: what a crash at this moment leaves. */
+/* A copy of all segment files. It represents what a crash at the time of the copy would leave. */
 struct test_image {
     uint64_t first_id;
     uint64_t last_id;
@@ -374,7 +379,7 @@ static inline void test_image_free(struct test_image *image)
     }
 }
 
-/* Makes the folder hold the image and nothing else. */
+/* Replaces the segments in test_dir with those of the image. */
 static inline void test_image_put(const struct test_image *image)
 {
     char path[TEST_PATH_BYTES_MAX];

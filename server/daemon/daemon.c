@@ -1,3 +1,5 @@
+/* The life cycle of an agent process: startup, signals, configuration reloads and shutdown. */
+
 #include "server/daemon/daemon.h"
 
 #include <assert.h>
@@ -15,15 +17,15 @@
 #include "server/net/reload_socket.h"
 
 enum {
-    DAEMON_DRAIN_MS_MAX = 5000, /* how long an orderly stop waits for requests in flight */
-    DAEMON_CLOSE_MS_MAX = 5000, /* and then for what they closed to call back */
-    DAEMON_WATCHDOG_MS = 250,   /* how often the loop's stalls are measured on a server */
-    DAEMON_SLOW_MS = 1000,      /* and on a client agent, which rather sleeps */
-    DAEMON_STALL_MS_WARN = 500, /* a stall that is worth a line in the log */
-    DAEMON_SETTLED_MS = 5000,   /* by then the start is over */
+    DAEMON_DRAIN_MS_MAX = 5000, /* longest wait for HTTP requests in progress during shutdown */
+    DAEMON_CLOSE_MS_MAX = 5000, /* longest wait for event loop handles to close during shutdown */
+    DAEMON_WATCHDOG_MS = 250,   /* how often a server checks for event loop stalls */
+    DAEMON_SLOW_MS = 1000,      /* how often a client agent checks, so that it wakes up less */
+    DAEMON_STALL_MS_WARN = 500, /* a longer stall is logged */
+    DAEMON_SETTLED_MS = 5000,   /* startup is considered complete after this time */
 };
 
-/* What only the life cycle needs: on daemon_run's stack. */
+/* State that only the life cycle needs. It lives on the stack of daemon_run. */
 struct daemon_life {
     struct daemon *daemon;
     uv_loop_t loop;
@@ -31,17 +33,17 @@ struct daemon_life {
     struct reload_socket reload_socket;
     uv_timer_t watchdog;
     uv_timer_t close_guard;
-    uint64_t watchdog_ms;     /* how often it looks */
-    uint64_t watchdog_due_ms; /* by uv_hrtime, not the loop's cached clock */
-    uint64_t pulse_ms;        /* when the service manager is told next that the loop runs */
-    uint64_t trim_ms;         /* when free memory is given back next */
+    uint64_t watchdog_ms;     /* interval of the watchdog timer */
+    uint64_t watchdog_due_ms; /* when the timer should fire next, by uv_hrtime */
+    uint64_t pulse_ms;        /* when to send the next keep-alive to the service manager */
+    uint64_t trim_ms;         /* when to return free memory to the system next */
     uint64_t stall_ms_max;    /* longest stall so far */
-    uint64_t settled_ms;      /* when what the start alone has needed is dropped; 0: it was */
-    int lock_fd;              /* data_dir/.lock, held while we run; -1 in -dev */
+    uint64_t settled_ms;      /* when to call process_drop_start; 0 once that is done */
+    int lock_fd;              /* holds the lock on data_dir/.lock; -1 with -dev */
     int exit_status;
     bool handles_open;
-    bool pid_file_written; /* else the one that is there is another process's */
-    bool leave_requested;  /* it stops because /v1/agent/leave asked for it, not a signal */
+    bool pid_file_written; /* if false, any existing pid file belongs to another process */
+    bool leave_requested;  /* /v1/agent/leave started the shutdown, and no signal has followed */
 };
 
 static int daemon_prepare(struct daemon_life *life, struct errmsg *err)
@@ -61,7 +63,8 @@ static int daemon_prepare(struct daemon_life *life, struct errmsg *err)
     return rc;
 }
 
-/* On standard output, in Consul's words, which scripts wait for. */
+/* Prints the startup banner to standard output. It follows Consul's wording, because scripts wait
+ * for it. */
 static void daemon_print_banner(const struct daemon *daemon)
 {
     const struct config *config = daemon->config;
@@ -79,10 +82,10 @@ static void daemon_print_banner(const struct daemon *daemon)
            config->datacenter, config->server ? "true" : "false",
            config->bootstrap ? "true" : "false", config->client_addr, config->http_port,
            config->dns_port, config->advertise_addr, config->server_port, config->serf_lan_port);
-    (void)fflush(stdout); /* A banner that cannot be printed is no reason not to serve. */
+    (void)fflush(stdout); /* Failing to print the banner must not prevent startup. */
 }
 
-/* --- parts --- */
+/* --- components --- */
 
 struct link_identity daemon_identity(const struct daemon *daemon)
 {
@@ -109,7 +112,8 @@ static void daemon_on_member(void *context, const struct member *member)
     daemon->role->on_member(daemon->context);
 }
 
-/* What the catalog has of its services may be long past. */
+/* Called when gossip connectivity returns. The catalog's records of this node's services may be out
+ * of date by then. */
 static void daemon_on_back(void *context)
 {
     struct daemon *daemon = context;
@@ -118,12 +122,13 @@ static void daemon_on_back(void *context)
     if (daemon->role->on_back != NULL) {
         daemon->role->on_back(daemon->context);
     }
-    if (daemon->agent != NULL) { /* Else it has yet to start, and begins so. */
+    if (daemon->agent != NULL) { /* An agent that has not started yet syncs when it starts. */
         agent_settle(daemon->agent);
     }
 }
 
-/* As in Consul: the service manager starts a new attempt, or somebody looks. */
+/* Called when retry_join has used up its attempts. As in Consul, the process exits, so that the
+ * service manager restarts it or an operator notices. */
 static void daemon_on_alone(void *context)
 {
     const struct daemon *daemon = context;
@@ -195,7 +200,7 @@ static void daemon_on_settled(void *context)
 {
     struct daemon *daemon = context;
 
-    if (daemon->membership != NULL) { /* else a test's */
+    if (daemon->membership != NULL) { /* NULL only in tests */
         membership_synced(daemon->membership);
     }
 }
@@ -254,14 +259,15 @@ int daemon_reload(struct daemon *daemon, struct errmsg *err)
     log_level_set(config->reloadable.log_level);
     daemon_security_reload(daemon, config, &certificates);
     daemon->role->reload(daemon->context, config);
-    /* Others hold pointers into the configuration that we started with: it stays, and takes over
-     * what can change. */
+    /* Other components hold pointers into the original configuration, so keep it and copy the
+     * reloadable settings into it. */
     json_t *services = daemon->config->services;
     json_t *checks = daemon->config->checks;
     daemon->config->services = config->services;
     daemon->config->checks = config->checks;
     daemon->config->reloadable = config->reloadable;
-    daemon->config->dns.only_passing = config->dns.only_passing; /* The page asks for it. */
+    /* The web UI reads this setting. */
+    daemon->config->dns.only_passing = config->dns.only_passing;
     daemon_reload_http(daemon);
     daemon_watches_set(daemon, daemon->stopping ? NULL : config);
     config->services = services;
@@ -284,26 +290,26 @@ static void daemon_on_drained(void *context)
 
 void daemon_drain(struct daemon *daemon)
 {
-    /* They would hold the drain up: nothing else ends them. */
+    /* End the log streams first, because they never finish and would delay the drain. */
     daemon_stop_monitor(daemon);
     http_server_drain(daemon->http, DAEMON_DRAIN_MS_MAX, daemon_on_drained, daemon);
 }
 
-/* One that comes when the process is stopping already. */
+/* Handles a signal that arrives when shutdown is already in progress. */
 static void daemon_stop_signalled(void *context)
 {
     struct daemon_life *life = context;
 
     if (life->leave_requested) {
-        /* The first from outside, the service manager's as a rule: `consul leave`, and once that
-         * has its answer SIGTERM. */
+        /* This is the first external signal. A service manager typically runs `consul leave` and
+         * sends SIGTERM when that returns, so let the shutdown continue. */
         life->leave_requested = false;
         log_write(LOG_INFO, "agent",
                   "already leaving the cluster; send another signal to exit immediately");
         return;
     }
     log_write(LOG_WARN, "agent", "caught a second signal, exiting immediately");
-    _exit(1); /* What was acknowledged is on disk already. */
+    _exit(1); /* Every acknowledged write is already on disk. */
 }
 
 static void daemon_on_signal(uv_signal_t *handle, int signal_number)
@@ -316,7 +322,7 @@ static void daemon_on_signal(uv_signal_t *handle, int signal_number)
 
     if (signal_number == SIGHUP) {
         log_write(LOG_INFO, "agent", "Caught: signal=hangup");
-        (void)daemon_reload(daemon, &ignored); /* It was logged. */
+        (void)daemon_reload(daemon, &ignored); /* daemon_reload logs any error. */
         return;
     }
     log_write(LOG_INFO, "agent", "Caught: signal=%s", interrupt ? "interrupt" : "terminated");
@@ -326,7 +332,7 @@ static void daemon_on_signal(uv_signal_t *handle, int signal_number)
     }
     const bool leave = daemon->leaving ||
                        (interrupt ? !config->skip_leave_on_interrupt : config->leave_on_terminate);
-    /* Consul's statuses: 0 only for one that leaves. */
+    /* As in Consul, the exit status is 0 only if the node leaves the cluster. */
     life->exit_status = leave ? 0 : 1;
     log_write(LOG_INFO, "agent",
               leave ? "Gracefully shutting down agent..." : "Graceful shutdown disabled. Exiting");
@@ -338,10 +344,10 @@ static void daemon_on_signal(uv_signal_t *handle, int signal_number)
     daemon->role->end(daemon->context);
 }
 
-/* --- the loop --- */
+/* --- the event loop --- */
 
-/* Due every life->watchdog_ms: as late as it comes, so long the loop was busy, or the process
- * stopped. */
+/* Runs the periodic work every life->watchdog_ms. The timer's lateness shows how long the event
+ * loop was blocked or the process was paused. */
 static void daemon_on_watchdog(uv_timer_t *handle)
 {
     struct daemon_life *life = handle->data;
@@ -391,7 +397,7 @@ static int daemon_open_handles(struct daemon_life *life, struct errmsg *err)
     }
     life->daemon->loop = &life->loop;
     life->handles_open = true;
-    (void)uv_timer_init(&life->loop, &life->close_guard); /* cannot fail, nor can these */
+    (void)uv_timer_init(&life->loop, &life->close_guard); /* uv_timer_init cannot fail */
     (void)uv_timer_init(&life->loop, &life->watchdog);
     life->close_guard.data = life;
     life->watchdog.data = life;
@@ -402,7 +408,7 @@ static int daemon_open_handles(struct daemon_life *life, struct errmsg *err)
     for (size_t i = 0; i < 3; i++) {
         const int init_rc = uv_signal_init(&life->loop, signals[i]);
 
-        assert(init_rc == 0); /* fails on broken loops only */
+        assert(init_rc == 0); /* fails only if the event loop is broken */
         signals[i]->data = life;
         rc = uv_signal_start(signals[i], daemon_on_signal, numbers[i]);
         if (rc != 0) {
@@ -422,8 +428,9 @@ static void daemon_on_close_guard(uv_timer_t *handle)
     uv_stop(handle->loop);
 }
 
-/* Runs the loop until all that the parts closed has called back, bounded. False: something has not,
- * and may still use its memory. */
+/* Closes the daemon's handles and runs the event loop until all handles have closed, for at most
+ * DAEMON_CLOSE_MS_MAX. Returns false if a handle or request is still active, in which case its
+ * memory must not be freed. */
 static bool daemon_close_handles(struct daemon_life *life)
 {
     if (!life->handles_open) {
@@ -446,7 +453,7 @@ static bool daemon_close_handles(struct daemon_life *life)
     return rc == 0;
 }
 
-/* --- life --- */
+/* --- life cycle --- */
 
 static int daemon_on_reload_request(void *context, struct errmsg *err)
 {
@@ -465,7 +472,8 @@ static int daemon_open_reload_socket(struct daemon_life *life, struct errmsg *er
     return reload_socket_open(&life->reload_socket, &life->loop, path, err);
 }
 
-/* The cluster's ports are never taken from the service manager. */
+/* Registers the gossip and RPC ports with the socket activation code. The agent always binds these
+ * ports itself and never takes them from the service manager. */
 static void daemon_note_cluster_ports(const struct config *config)
 {
     activation_note_port("gossip", SOCK_STREAM, config->serf_lan, (uint16_t)config->serf_lan_port);
@@ -499,7 +507,8 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
         if (!life->pid_file_written && config->server) {
             return -1;
         }
-        if (!life->pid_file_written) { /* The host's programs need their agent all the same. */
+        /* A client agent keeps running, because local applications depend on it. */
+        if (!life->pid_file_written) {
             log_write(LOG_WARN, "agent", "%s", err->text);
         }
     }
@@ -510,7 +519,7 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
     if (log_is_json()) {
         log_write(LOG_INFO, "agent", "Consul agent running!");
     } else {
-        printf("==> Consul agent running!\n"); /* as Consul says it: scripts wait for this line */
+        printf("==> Consul agent running!\n"); /* Scripts wait for this line of Consul's. */
     }
     (void)fflush(stdout);
     return 0;
@@ -537,7 +546,7 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
         log_write(LOG_INFO, "agent", "Requesting shutdown");
     } else {
         if (activation_explain_failure(&err)) {
-            life.exit_status = EX_CONFIG; /* The unit does not restart after this status. */
+            life.exit_status = EX_CONFIG; /* The systemd unit does not restart after this status. */
         }
         log_write(LOG_ERROR, "agent", "Error starting agent: error=\"%s\"", err.text);
         (void)fprintf(stderr, "==> %s\n", err.text);
@@ -551,16 +560,17 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
     }
     const bool closed = daemon_close_handles(&life);
     if (life.pid_file_written) {
-        (void)unlink(config->pid_file); /* an operator may have been faster */
+        (void)unlink(config->pid_file); /* The file may have been removed already. */
     }
     log_write(LOG_INFO, "agent", "shutdown complete");
     log_write(LOG_INFO, "agent", "Exit code: code=%d", life.exit_status);
     if (life.lock_fd >= 0) {
-        (void)close(life.lock_fd); /* gives up the lock */
+        (void)close(life.lock_fd); /* releases the lock */
     }
     if (!closed) {
         (void)fflush(stdout);
-        _exit(life.exit_status); /* A worker hangs, on a disk or a name server: exit() waits. */
+        /* A worker thread is stuck on a disk or a name server, and exit() would wait for it. */
+        _exit(life.exit_status);
     }
     daemon_security_stop(daemon);
     metrics_free(daemon->metrics);

@@ -1,9 +1,9 @@
 #ifndef SERVER_DAEMON_DAEMON_H
 #define SERVER_DAEMON_DAEMON_H
 
-/* What a server and a client agent have in common: one process with a loop, signals, an orderly
- * stop, metrics, local services and checks, and the HTTP endpoints over all that. What differs
- * stands in a struct daemon_role. */
+/* The code that servers and client agents share: the event loop, signals, graceful shutdown,
+ * metrics, local services and checks, and the HTTP endpoints. A struct daemon_role supplies the
+ * behavior that differs between the two. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -21,42 +21,45 @@
 #include "server/net/port.h"
 #include "server/v1/v1.h"
 
-/* `owner` is that of struct host. */
+/* The callbacks of a role. Each receives the `context` that was passed to daemon_run. */
 struct daemon_role {
-    const char *name; /* "server": for messages */
-    /* Starts the parts, each as it needs the others. After a failure `stop` is called as well. */
+    const char *name; /* "server" or "agent", for log messages */
+    /* `start` starts the role's components in dependency order and returns 0 on success. `stop` is
+     * called at shutdown, and also if `start` fails. */
     int (*start)(void *context, struct errmsg *err);
     void (*stop)(void *context);
-    /* A signal ends the process; host->leaving says whether for good. When what the others need to
-     * know has been said it calls daemon_drain. */
+    /* Begins a graceful shutdown. daemon->leaving says whether the node is leaving the cluster
+     * permanently. The role must call daemon_drain once it has notified the other nodes. */
     void (*end)(void *context);
-    /* A member joined, failed, came back, left or changed. */
+    /* Called when a member joins, fails, recovers, leaves or changes. */
     void (*on_member)(void *context);
-    /* This node was cut off from the others for some seconds, and is not any more. NULL: no need.
-     */
+    /* Called when this node regains contact after several seconds of isolation. May be NULL. */
     void (*on_back)(void *context);
-    /* Takes over what it can of a new configuration, which is borrowed. Failures are logged. */
+    /* Applies the reloadable settings of `config`, which is borrowed for the call. Logs any
+     * failure. */
     void (*reload)(void *context, const struct config *config);
-    /* This agent's tokens or certificates were set again. `redial`: servers are called in another
-     * way than before. */
+    /* Called when this agent's tokens or certificates have changed. `redial` is true if the TLS
+     * mode of outgoing connections to the servers has changed. */
     void (*on_credentials)(void *context, bool redial);
-    /* Updates the gauges that are read off the parts that only this role has. */
+    /* Updates the gauges of the components that only this role has. */
     void (*read_metrics)(void *context);
-    /* Called at least once a second while all runs, `elapsed_ms` after the last time. */
+    /* Called at least once a second until shutdown begins. `elapsed_ms` is the time since the last
+     * call. */
     void (*tick)(void *context, uint64_t elapsed_ms);
-    /* Puts this node's coordinate (v1_own_coordinate) into the catalog. If that fails the next one
-     * will do. */
+    /* Writes this node's network coordinate (v1_own_coordinate) to the catalog. A failure is
+     * ignored, because a later update replaces the coordinate anyway. */
     void (*tell_coordinate)(void *context);
 };
 
-/* What was last told. */
+/* The network coordinate that this node last reported. */
 struct daemon_coordinate {
     struct gossip_coordinate value;
-    uint64_t look_ms;  /* when to look next; 0: it has yet to begin */
-    uint64_t again_ms; /* when to tell even the same */
+    uint64_t look_ms;  /* when to check the coordinate next; 0 before the first tick */
+    uint64_t again_ms; /* when to report the coordinate even if it has not changed */
 };
 
-/* The parts are NULL before they have started and when they have stopped. */
+/* The state of a running agent. A component's pointer is NULL before the component starts and after
+ * it stops. */
 struct daemon {
     const struct daemon_role *role;
     void *context;
@@ -64,59 +67,72 @@ struct daemon {
     struct config *config;
     struct uuid node_id;
     char node_id_text[UUID_TEXT_BYTES + 1];
-    uint64_t open_files_before; /* the limit as it was found: what others get; 0: not known */
+    /* The original limit on open files, which child processes get; 0 if it is unknown. */
+    uint64_t open_files_before;
     struct metrics *metrics;
     struct membership *membership;
     struct agent *agent;
     struct events *events;
-    struct monitor *monitor; /* who follows the log */
+    struct monitor *monitor; /* streams the log to HTTP clients */
     struct http_server *http;
     struct daemon_coordinate coordinate;
-    struct daemon_watch *watches; /* a list */
-    unsigned statsd_batches;      /* on their way */
-    struct trust trust;           /* on the server port */
+    struct daemon_watch *watches; /* linked list of the configured watches */
+    unsigned statsd_batches;      /* statsd batches that have not been sent yet */
+    struct trust trust;           /* authentication settings of the server port */
     struct http_tls https;
-    json_t *tokens;               /* those that acl-tokens.json has; NULL: there is no such file */
-    uint64_t certificates_due_ms; /* when the log is told of their faults again */
-    struct v1 v1;                 /* what the HTTP endpoints are lent of all this */
+    json_t *tokens;               /* contents of acl-tokens.json; NULL if it was not loaded */
+    uint64_t certificates_due_ms; /* when to log certificate problems again */
+    struct v1 v1;                 /* the components that the HTTP endpoints borrow */
     bool stopping;
-    bool leaving; /* this stop is for good: the others go on without this node */
+    bool leaving; /* the node is leaving the cluster permanently */
 };
 
-/* Runs the process until SIGTERM or SIGINT; takes `config`; returns the exit status (Consul's: 0
- * when it was told to leave, leave_on_terminate, else 1). `host` is zeroed memory; it may be freed
- * afterwards. */
+/* Runs the process until SIGTERM or SIGINT. Takes ownership of `config`. `daemon` must be zeroed,
+ * and may be freed afterwards. Returns the exit status: as in Consul, 0 if the node left the
+ * cluster (see leave_on_terminate) and otherwise 1. Returns EX_CONFIG if startup failed because of
+ * a conflict with the service manager's sockets. */
 int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *context,
                struct config *config);
 
-/* Requests in flight are finished, then the loop ends. */
+/* Waits up to five seconds for the HTTP requests in progress, and then stops the event loop. This
+ * function itself does not block. */
 void daemon_drain(struct daemon *daemon);
 
-/* Reads the configuration again, as for SIGHUP: services, checks, log level, limits, and what the
- * role takes over. On failure, which is logged, all stays as it was. */
+/* Rereads the configuration, as on SIGHUP, and applies the services, checks, log level, limits,
+ * credentials, watches and the role's own settings. Returns 0 on success. On failure, logs the
+ * error, keeps the previous configuration, and returns -1 with `err` set. */
 int daemon_reload(struct daemon *daemon, struct errmsg *err);
 
-/* --- parts, in the order in which a role starts them --- */
+/* --- components, in the order in which a role starts them --- */
 
-/* User events: other parts tell them before anybody listens. */
+/* Initializes daemon->v1 and the buffer for user events. Call it first, because gossip can deliver
+ * events before the HTTP server runs. Returns 0, or -1 with `err` set. */
 int daemon_start_events(struct daemon *daemon, struct errmsg *err);
-/* What this node says of itself to the others; a client agent has no server port. */
+/* Returns the identity that this node presents to other nodes. A client agent's server port is
+ * 0. */
 struct link_identity daemon_identity(const struct daemon *daemon);
-/* `cluster_id`: NULL for a client agent, which finds that out from its servers. */
+/* Starts gossip. `cluster_id` is copied. A client agent passes NULL and learns the ID from the
+ * servers. Returns 0, or an error code with `err` set. */
 int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id,
                             struct errmsg *err);
-/* Local services and checks, with this way into the cluster's catalog. */
+/* Starts the local services and checks, which access the cluster catalog through a copy of
+ * `catalog`. Returns 0, or an error code with `err` set. */
 int daemon_start_agent(struct daemon *daemon, const struct agent_catalog *catalog,
                        struct errmsg *err);
-/* The HTTP server. `options` has what only the role knows, the rest is filled in here. */
+/* Starts the HTTP server and the log monitor. The caller sets the role-specific fields of
+ * `options`, and this function fills in the rest. Returns 0, or an error code with `err` set. */
 int daemon_start_http(struct daemon *daemon, struct http_options *options, struct errmsg *err);
 
-/* No effect on what did not start. */
+/* Stops gossip and frees its state. Does nothing if gossip was not started. */
 void daemon_stop_membership(struct daemon *daemon);
+/* Stops the local services and checks and frees their state. Does nothing if they were not
+ * started. */
 void daemon_stop_agent(struct daemon *daemon);
-/* Ends the answers to those who follow the log: nothing else does. */
+/* Ends the responses that stream the log, which would otherwise never finish. Does nothing if the
+ * monitor is not running. */
 void daemon_stop_monitor(struct daemon *daemon);
-/* Ends all requests; what they read from must still be there. */
+/* Ends all HTTP requests and frees the HTTP server and the user events. The store and other
+ * components that requests read must still exist. */
 void daemon_stop_http(struct daemon *daemon);
 
 #endif

@@ -1,6 +1,6 @@
-/* Tells the catalog now and then where this node is in the network, as its gossip measures it. Each
- * report is a write to the log, and one node tells little new: so only those that would sort nodes
- * differently are made. */
+/* Periodically writes this node's network coordinate, as measured by gossip, to the catalog. Each
+ * update is a Raft write, so the coordinate is sent only when it has moved enough to affect sorting
+ * by distance, and otherwise once an hour. */
 
 #include <math.h>
 
@@ -8,9 +8,10 @@
 #include "server/daemon/daemon_internal.h"
 
 enum {
-    COORDINATE_FIRST_MS = 5 * 1000,       /* by then there were some acks */
-    COORDINATE_LOOK_MS = 15 * 1000,       /* Consul's shortest interval */
-    COORDINATE_AGAIN_MS = 60 * 60 * 1000, /* the catalog may have lost it with the node */
+    COORDINATE_FIRST_MS = 5 * 1000, /* initial delay, so that gossip can measure some round trips */
+    COORDINATE_LOOK_MS = 15 * 1000, /* Consul's shortest update interval */
+    /* Resend an unchanged coordinate, because deregistering the node deletes it. */
+    COORDINATE_AGAIN_MS = 60 * 60 * 1000,
 };
 static const double COORDINATE_MOVED_S = 0.0005;
 
@@ -39,7 +40,8 @@ void daemon_coordinate_tick(struct daemon *daemon, uint64_t now_ms)
         gossip_coordinate(pool_gossip(membership_pool(daemon->membership)));
 
     const uint32_t delay_ms = first ? COORDINATE_FIRST_MS : COORDINATE_LOOK_MS;
-    random_bytes(&random, sizeof(random)); /* So that not all agents come at once. */
+    /* Add jitter, so that the agents do not all report at once. */
+    random_bytes(&random, sizeof(random));
     told->look_ms = now_ms + delay_ms + random % delay_ms;
     if (!first && (now_ms >= told->again_ms || has_moved(&told->value, own))) {
         told->value = *own;

@@ -1,3 +1,5 @@
+/* Starts, reloads and stops the DNS responder, and connects its threads to the event loop. */
+
 #include "server/daemon/daemon_dns.h"
 
 #include <assert.h>
@@ -12,9 +14,9 @@
 #include "server/daemon/daemon_recursors.h"
 #include "server/net/activation.h"
 
-enum { METRICS_MS = 1000 /* between looks at the responder's numbers */ };
+enum { METRICS_MS = 1000 /* how often the responder's statistics are read */ };
 
-/* Totals of dns_stats. */
+/* Maps the counters in struct dns_stats to their metrics. */
 static const struct {
     enum metric metric;
     size_t offset;
@@ -47,12 +49,12 @@ struct daemon_dns {
     struct daemon_dns_source source;
     struct dns_server *server;
     uv_timer_t timer;
-    uv_async_t async; /* a DNS thread wants the store confirmed */
+    uv_async_t async; /* signals that a DNS thread wants the store confirmed */
     struct daemon_recursors *recursors;
-    uint64_t confirming; /* the ticket up to which the source confirms; 0: it does not */
-    uint64_t metrics_ms; /* when the metrics are due */
-    struct dns_times domain_times, reverse_times; /* as the metrics know them */
-    unsigned handles;                             /* open */
+    uint64_t confirming; /* the ticket that the source is confirming; 0 if there is none */
+    uint64_t metrics_ms; /* when to update the metrics next */
+    struct dns_times domain_times, reverse_times; /* the histograms at the last metrics update */
+    unsigned handles;                             /* number of open libuv handles */
 };
 
 static uint64_t dns_total(const struct dns_stats *stats, size_t index)
@@ -63,8 +65,8 @@ static uint64_t dns_total(const struct dns_stats *stats, size_t index)
     return total;
 }
 
-/* The times as samples: their number and sum are exact, how they are spread is so to a factor of
- * two. `seen` is what was told before. */
+/* Adds the query times recorded since `seen` to a metric as samples, and updates `seen`. The count
+ * and the sum are exact, and the individual samples are accurate to a factor of two. */
 static void dns_tell_times(struct metrics *metrics, int metric, const struct dns_times *now,
                            struct dns_times *seen)
 {
@@ -120,7 +122,8 @@ static void dns_on_async(uv_async_t *async)
     struct daemon_dns *dns = async->data;
 
     if (dns->confirming == 0) {
-        /* Take the ticket before the source begins: it covers all requests up to now. */
+        /* Take the ticket before starting the confirmation, so that it covers only earlier
+         * requests. */
         dns->confirming = dns_server_confirm_wanted(dns->server);
         dns->source.confirm(dns->source.context);
     }
@@ -133,24 +136,25 @@ void daemon_dns_confirmed(struct daemon_dns *dns, bool good)
     assert(wanted != 0);
     dns->confirming = 0;
     if (good) {
-        dns_server_set_fresh(dns->server, uv_hrtime() / 1000000); /* DNS reads the same clock. */
+        dns_server_set_fresh(dns->server, uv_hrtime() / 1000000); /* DNS uses the same clock. */
     }
     dns_server_confirm(dns->server, wanted, good);
-    /* Confirm newer requests on the loop's next turn, since the source may have called this. */
+    /* Handle newer requests in the next event loop iteration, because we may be inside the source's
+     * `confirm` callback. */
     if (dns_server_confirm_wanted(dns->server) > wanted) {
-        (void)uv_async_send(&dns->async); /* fails on closed handles only */
+        (void)uv_async_send(&dns->async); /* fails only on a closed handle */
     }
 }
 
-/* From a DNS thread. */
+/* Asks the event loop to confirm the store. Runs on a DNS thread. */
 static void dns_confirm(void *context)
 {
     struct daemon_dns *dns = context;
 
-    (void)uv_async_send(&dns->async); /* fails on closed handles only */
+    (void)uv_async_send(&dns->async); /* fails only on a closed handle */
 }
 
-/* --- life --- */
+/* --- life cycle --- */
 
 static int dns_open_handles(struct daemon_dns *dns, struct errmsg *err)
 {
@@ -184,7 +188,7 @@ static int dns_take_socket(int type, const struct sockaddr *address)
     return activation_take("dns", type, address);
 }
 
-/* Starts the responder itself. */
+/* Starts the responder on the configured addresses. */
 static int dns_serve(struct daemon_dns *dns, struct errmsg *err)
 {
     const struct config *config = dns->daemon->config;
@@ -207,7 +211,7 @@ static int dns_serve(struct daemon_dns *dns, struct errmsg *err)
     (void)snprintf(words, sizeof(words), "%s", list);
     for (char *word = strtok_r(words, " \t\n", &rest); word != NULL;
          word = strtok_r(NULL, " \t\n", &rest)) {
-        assert(options.address_count < DNS_ADDRESSES_MAX); /* config_load checked it */
+        assert(options.address_count < DNS_ADDRESSES_MAX); /* config_load checked the count */
         options.addresses[options.address_count++] = word;
     }
     daemon_recursors_take(dns->recursors, &from);

@@ -1,9 +1,9 @@
 #ifndef SERVER_DAEMON_DAEMON_DNS_H
 #define SERVER_DAEMON_DAEMON_DNS_H
 
-/* What the DNS responder needs from the loop, on servers and client agents alike: its start with
- * the configuration's addresses, recursors that are names, its numbers among the metrics, and to
- * have the store that it answers from confirmed. */
+/* Runs the DNS responder for servers and client agents. This module starts the responder on the
+ * configured addresses, resolves the names of recursors, exports its metrics, and relays its
+ * requests to confirm that the store is current. */
 
 #include "dns/dns.h"
 #include "kv/util/errmsg.h"
@@ -12,32 +12,37 @@ struct config;
 struct daemon;
 struct daemon_dns;
 
-/* The store, and who knows how old it is. Borrowed for the life of DNS. */
+/* The store that DNS answers from, and the callbacks that track its age. All pointers must stay
+ * valid until daemon_dns_stop. */
 struct daemon_dns_source {
     struct store *store;
-    bool absent;                     /* dns_server_set_absent, for the start */
-    const struct dns_mirror *mirror; /* NULL: the store has the whole catalog */
+    bool absent;                     /* initial value for dns_server_set_absent */
+    const struct dns_mirror *mirror; /* NULL if the store holds the whole catalog */
     uint64_t tick_ms;
     void *context;
-    /* Every tick_ms: tells dns_server_set_fresh and dns_server_set_absent what they want to know.
-     */
+    /* Called every tick_ms, so that the source can call dns_server_set_fresh and
+     * dns_server_set_absent. */
     void (*tick)(void *context, struct dns_server *dns);
-    /* Has the store brought up to date with the cluster. daemon_dns_confirmed follows, maybe from
-     * inside the call. */
+    /* Asks the source to bring the store up to date with the cluster. The source must then call
+     * daemon_dns_confirmed, and may do so before it returns. */
     void (*confirm)(void *context);
 };
 
-/* Starts DNS as configured. `*out` stays NULL if ports.dns is off. */
+/* Starts DNS as configured. `source` is copied. Returns 0 and sets `*out`, which the caller frees
+ * with daemon_dns_stop, or returns -1 and sets `err`. If ports.dns is off, returns 0 and leaves
+ * `*out` unchanged. */
 int daemon_dns_start(struct daemon *daemon, const struct daemon_dns_source *source,
                      struct daemon_dns **out, struct errmsg *err);
-/* The responder. NULL is accepted and returned. */
+/* Returns the responder, which is valid until daemon_dns_stop. Returns NULL if `dns` is NULL. */
 struct dns_server *daemon_dns_server(const struct daemon_dns *dns);
+/* Reports the result of the source's `confirm` callback. `good` is true if the store is now up to
+ * date. Call it exactly once for each `confirm`. */
 void daemon_dns_confirmed(struct daemon_dns *dns, bool good);
-/* Takes over a new configuration, but for what names end in and who may ask: that stays until a
- * restart. A failure is logged, and DNS goes on as before. Accepts NULL. */
+/* Applies a new configuration. Changes to the domains and the datacenter take effect only after a
+ * restart. On failure, logs an error and keeps the previous settings. Accepts NULL. */
 void daemon_dns_reload(struct daemon_dns *dns, const struct config *config);
-/* Stops its threads; what is closed needs one more run of the loop. The source is not called any
- * more. Accepts NULL. */
+/* Stops the DNS threads and frees `dns`. The source's callbacks are not called again. The event
+ * loop must run once more to close the handles. Accepts NULL. */
 void daemon_dns_stop(struct daemon_dns *dns);
 
 #endif

@@ -1,4 +1,4 @@
-/* The HTTP endpoints, and what they need of the other parts. */
+/* Starts and stops the HTTP server, and connects its endpoints to the other components. */
 
 #include <signal.h>
 #include <unistd.h>
@@ -15,9 +15,10 @@ static void http_on_leave(void *context)
 {
     struct daemon *daemon = context;
 
-    if (!daemon->leaving && !daemon->stopping) { /* A second signal would end us at once. */
+    /* A second signal would end the process immediately. */
+    if (!daemon->leaving && !daemon->stopping) {
         daemon->leaving = true;
-        (void)kill(getpid(), SIGTERM); /* Our own handler does the rest. */
+        (void)kill(getpid(), SIGTERM); /* daemon_on_signal starts the shutdown. */
     }
 }
 
@@ -103,7 +104,7 @@ void daemon_reload_http(struct daemon *daemon)
 
 void daemon_stop_monitor(struct daemon *daemon)
 {
-    daemon->v1.monitor = NULL; /* Nobody can begin to follow. */
+    daemon->v1.monitor = NULL; /* Prevent new log streams. */
     monitor_free(daemon->monitor);
     daemon->monitor = NULL;
 }
@@ -111,7 +112,8 @@ void daemon_stop_monitor(struct daemon *daemon)
 void daemon_stop_http(struct daemon *daemon)
 {
     if (daemon->http != NULL) {
-        http_server_free(daemon->http); /* Ends its read transaction, before the store is closed. */
+        /* This ends the server's read transaction before the store is closed. */
+        http_server_free(daemon->http);
         daemon->http = NULL;
     }
     events_free(daemon->events);

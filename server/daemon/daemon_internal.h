@@ -1,59 +1,63 @@
 #ifndef SERVER_DAEMON_DAEMON_INTERNAL_H
 #define SERVER_DAEMON_DAEMON_INTERNAL_H
 
-/* What the files of the host share. */
+/* Functions that the daemon's source files share. */
 
 #include "server/daemon/daemon.h"
 
 /* --- daemon_http.c --- */
 
-/* The configuration's limits have changed. */
+/* Applies the reloaded limits to the HTTP server. */
 void daemon_reload_http(struct daemon *daemon);
 
 /* --- daemon_metrics.c --- */
 
 int daemon_metrics_start(struct daemon *daemon, struct errmsg *err);
-/* Updates the gauges that are read off the parts: when a client asks for metrics, and before each
- * interval ends. All parts must have started. */
+/* Updates the gauges that describe the components. Called when a client requests metrics and before
+ * an interval ends. All components must be running. */
 void daemon_metrics_read(struct daemon *daemon);
-/* Ends the interval when it is over. */
+/* Ends the current metrics interval if it is due, and sends the interval's metrics to statsd. */
 void daemon_metrics_tick(struct daemon *daemon, uint64_t now_ms);
 
 /* --- daemon_coordinate.c --- */
 
 void daemon_coordinate_tick(struct daemon *daemon, uint64_t now_ms);
 
-/* --- daemon_security.c. Each returns 0, or -1 with `err` --- */
+/* --- daemon_security.c; functions that can fail return 0, or -1 with `err` set --- */
 
-/* Before any part starts: reads certificates and kept tokens. */
+/* Reads the certificates and the persisted tokens. Call it before any component starts. */
 int daemon_security_start(struct daemon *daemon, struct errmsg *err);
-/* Gossip has started: its keys open the server port, too. */
+/* Makes the gossip encryption keys authenticate connections to the server port as well. Call it
+ * after gossip has started. */
 int daemon_security_use_keys(struct daemon *daemon, struct errmsg *err);
-/* Logs which ports are open to whom, unless all are closed to strangers. */
+/* Logs which ports are unprotected or unencrypted, if any. */
 void daemon_security_report(const struct daemon *daemon);
 
-/* A reload in two steps, so that a failure between them changes nothing. */
+/* Certificates that have been read but are not in use yet. A reload reads them first and installs
+ * them later, so that a failure in between changes nothing. */
 struct daemon_certificates {
-    struct tls_context *https, *rpc; /* owned; NULL: the port has no files */
+    struct tls_context *https, *rpc; /* owned; NULL if the port has no TLS settings */
 };
 int daemon_certificates_read(const struct config *config, struct daemon_certificates *out,
                              struct errmsg *err);
 void daemon_certificates_free(const struct daemon_certificates *certificates);
-/* Takes the certificates, and the tokens and verify_ keys of `config`. */
+/* Installs and takes ownership of the certificates, and applies the tokens and the verify_ settings
+ * of `config`. */
 void daemon_security_reload(struct daemon *daemon, const struct config *config,
                             const struct daemon_certificates *certificates);
 
-/* For v1.set_token; `context` is the host. */
+/* Implements v1.set_token. `context` is the struct daemon. */
 int daemon_set_token(void *context, enum acl_use use, struct slice secret, struct errmsg *err);
-/* Sets the gauges of certificates, and logs their faults once a day. */
+/* Updates the certificate gauges, and logs certificate problems once a day. */
 void daemon_certificates_watch(struct daemon *daemon);
 void daemon_security_stop(struct daemon *daemon);
 
 /* --- daemon_watch.c --- */
 
-/* Ends all watches, and starts those of `config`, which is borrowed for the call; NULL: none. */
+/* Stops all watches and starts those in `config`, which is borrowed for the call. If `config` is
+ * NULL, no watches are started. */
 void daemon_watches_set(struct daemon *daemon, const struct config *config);
-/* Starts those again that have ended. */
+/* Restarts the watches whose process has exited. */
 void daemon_watches_tick(struct daemon *daemon);
 
 #endif

@@ -1,4 +1,5 @@
-/* The process's metrics: made as configured, and those that are read off its parts. */
+/* Sets up the process's metrics, updates the gauges that describe its components, and sends metrics
+ * to statsd. */
 
 #include <limits.h>
 #include <malloc.h>
@@ -31,10 +32,10 @@ int daemon_metrics_start(struct daemon *daemon, struct errmsg *err)
         .filter_count = config->metrics_filter_count,
     };
 
-    /* Consul's rule: no host name while nobody but /v1/agent/metrics asks. */
+    /* As in Consul, gauge names include the host name only if Prometheus or statsd is enabled. */
     if ((config->prometheus_retention_ns > 0 || statsd_is_fed(config)) &&
         !config->metrics_disable_hostname) {
-        (void)gethostname(hostname, sizeof(hostname) - 1); /* else there is none */
+        (void)gethostname(hostname, sizeof(hostname) - 1); /* On failure, the name stays empty. */
         options.hostname = hostname[0] == '\0' ? NULL : hostname;
     }
     if (metrics_new(&options, uv_hrtime() / 1000000, &daemon->metrics) != 0) {
@@ -83,21 +84,22 @@ void daemon_metrics_read(struct daemon *daemon)
 
 /* --- statsd --- */
 
-/* The lines of one interval, while the receiver's name is resolved. */
+/* The statsd lines of one interval, kept while the receiver's name is being resolved. */
 struct statsd_batch {
     uv_getaddrinfo_t resolve;
     struct daemon *daemon;
     struct buffer lines;
 };
 
-/* What the network does not take is lost, as statsd has it. */
+/* Sends the batch over UDP. As is usual with statsd, packets that cannot be sent are dropped. */
 static void statsd_on_resolved(uv_getaddrinfo_t *resolve, int status, struct addrinfo *found)
 {
     struct statsd_batch *batch = resolve->data;
     const struct addrinfo *to = found;
 
     while (to != NULL && to->ai_family != AF_INET && to->ai_next != NULL) {
-        to = to->ai_next; /* As Go: no answer would tell that nobody listens at ::1. */
+        /* Prefer IPv4, as Go does. With UDP, we would not notice that nothing listens on ::1. */
+        to = to->ai_next;
     }
     const int fd =
         to == NULL ? -1 : socket(to->ai_family, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
@@ -160,7 +162,8 @@ static void statsd_feed(struct daemon *daemon)
                       json_string_value(json_array_get(config->statsd_tags, i)));
     }
     buffer_append_char(&tags, '\0');
-    if (!tags.failed && daemon->statsd_batches == 0) { /* Else a name server hangs. */
+    /* Skip this interval if the previous lookup is still in progress. */
+    if (!tags.failed && daemon->statsd_batches == 0) {
         statsd_send(daemon, config->statsd_addresses[0], NULL);
         statsd_send(daemon, config->statsd_addresses[1], tags.data);
     }
@@ -172,7 +175,7 @@ void daemon_metrics_tick(struct daemon *daemon, uint64_t now_ms)
     if (!metrics_is_due(daemon->metrics, now_ms)) {
         return;
     }
-    /* A client agent has only gauges to read, and does so when somebody wants them. */
+    /* A client agent reads its gauges only when someone consumes them. */
     if (daemon->config->server || statsd_is_fed(daemon->config) ||
         !LIST_EMPTY(&daemon->v1.metrics_streams)) {
         daemon_metrics_read(daemon);

@@ -1,3 +1,5 @@
+/* Resolves the host names of DNS recursors in the background. */
+
 #include "server/daemon/daemon_recursors.h"
 
 #include <assert.h>
@@ -10,25 +12,26 @@
 
 enum {
     RECURSOR_RETRY_MS = 10000,
-    ADDRESS_BYTES_MAX = 64, /* "[ip6]:port" */
+    ADDRESS_BYTES_MAX = 64, /* buffer size for a recursor's address, in the form "[ip6]:port" */
 };
 
 struct recursor {
-    bool due; /* it is a name that is to be looked up */
+    bool due; /* the host name needs to be resolved */
     uint16_t port;
     uint64_t due_ms;
-    char host[CONFIG_HOST_BYTES_MAX + 1]; /* empty: it is an address, or there is none */
-    char address[ADDRESS_BYTES_MAX];      /* the last one found; empty: none */
+    /* empty if the recursor is an IP address or the slot is unused */
+    char host[CONFIG_HOST_BYTES_MAX + 1];
+    char address[ADDRESS_BYTES_MAX]; /* the last resolved address, or empty */
 };
 
 struct daemon_recursors {
     uv_loop_t *loop;
     struct dns_server *dns;
-    struct recursor list[DNS_RECURSORS_MAX]; /* as in the configuration */
+    struct recursor list[DNS_RECURSORS_MAX]; /* in the order of the configuration */
     uv_getaddrinfo_t lookup;
     bool looking, freed;
-    bool void_lookup; /* what is looked up is of an older list */
-    size_t index;     /* whose name it is */
+    bool void_lookup; /* the running lookup predates a reload, so its result is discarded */
+    size_t index;     /* the recursor that is being resolved */
 };
 
 struct daemon_recursors *daemon_recursors_new(uv_loop_t *loop)
@@ -76,7 +79,7 @@ void daemon_recursors_take(struct daemon_recursors *recursors, struct dns_config
     }
 }
 
-/* IPv4 first, as in Consul. */
+/* Stores the resolved address. As in Consul, IPv4 is preferred. */
 static bool recursor_set_address(struct recursor *recursor, const struct addrinfo *found)
 {
     const struct addrinfo *chosen = found;
@@ -118,7 +121,7 @@ static void recursor_on_lookup(uv_getaddrinfo_t *lookup, int status, struct addr
         recursor->due_ms = uv_now(recursors->loop) + RECURSOR_RETRY_MS;
     } else if (strcmp(before, recursor->address) != 0 &&
                dns_server_set_recursor(recursors->dns, recursors->index, recursor->address) != 0) {
-        memcpy(recursor->address, before, sizeof(before)); /* no memory: later */
+        memcpy(recursor->address, before, sizeof(before)); /* Out of memory; retry later. */
         recursor->due_ms = uv_now(recursors->loop) + RECURSOR_RETRY_MS;
     } else {
         recursor->due = false;
@@ -131,7 +134,7 @@ void daemon_recursors_tick(struct daemon_recursors *recursors, struct dns_server
     const struct addrinfo hints = {.ai_family = AF_UNSPEC, .ai_socktype = SOCK_DGRAM};
 
     recursors->dns = dns;
-    /* One at a time: a name that nobody answers for must not take all threads of the pool. */
+    /* Resolve one name at a time, so that hanging lookups cannot occupy the whole thread pool. */
     for (size_t i = 0; i < DNS_RECURSORS_MAX && !recursors->looking; i++) {
         struct recursor *recursor = &recursors->list[i];
 
@@ -158,5 +161,5 @@ void daemon_recursors_free(struct daemon_recursors *recursors)
         return;
     }
     recursors->freed = true;
-    (void)uv_cancel((uv_req_t *)&recursors->lookup); /* or it ends by itself */
+    (void)uv_cancel((uv_req_t *)&recursors->lookup); /* If this fails, the lookup ends by itself. */
 }

@@ -1,8 +1,9 @@
 #ifndef SERVER_DAEMON_DAEMON_RECURSORS_H
 #define SERVER_DAEMON_DAEMON_RECURSORS_H
 
-/* Recursors that are host names: looked up at the start and at each reload, one after the other and
- * off the loop, and again until there is an address. */
+/* Resolves the DNS recursors that are configured as host names. The names are resolved at startup
+ * and at each reload, one at a time and on a worker thread. A failed lookup is retried until it
+ * succeeds. */
 
 #include <uv.h>
 
@@ -10,15 +11,19 @@
 
 struct daemon_recursors;
 
-/* Returns owned; NULL when out of memory. */
+/* Returns a new resolver, which the caller frees with daemon_recursors_free, or NULL if memory is
+ * exhausted. */
 struct daemon_recursors *daemon_recursors_new(uv_loop_t *loop);
-/* Puts addresses that are known so far in the place of names, for a start or a reload with
- * `config`; they stay until the next call. All names are to be looked up (again). */
+/* Schedules a lookup for every recursor name in `config`, and replaces the names that were resolved
+ * before with their addresses. Those strings belong to `recursors` and are valid until the next
+ * call. Call it before starting or reloading DNS with `config`. */
 void daemon_recursors_take(struct daemon_recursors *recursors, struct dns_config *config);
-/* Looks up what is due and tells `dns`, which must have been started or reloaded with what
- * daemon_recursors_take left, and outlive this. Called several times a second. */
+/* Starts the next lookup that is due, and later passes its result to `dns`. `dns` must use the
+ * configuration from the last daemon_recursors_take, and must stay valid until
+ * daemon_recursors_free. Call this function periodically. */
 void daemon_recursors_tick(struct daemon_recursors *recursors, struct dns_server *dns);
-/* Tells nobody any more; memory goes when a look-up under way has ended. Accepts NULL. */
+/* Frees the resolver. If a lookup is in progress, its result is discarded and the memory is freed
+ * when it ends. Accepts NULL. */
 void daemon_recursors_free(struct daemon_recursors *recursors);
 
 #endif

@@ -1,4 +1,5 @@
-/* This agent's credentials: certificates, the gossip key as a pass for the server port, tokens. */
+/* Manages this agent's credentials: TLS certificates, ACL tokens, and the use of the gossip key to
+ * authenticate on the server port. */
 
 #include <limits.h>
 #include <string.h>
@@ -14,7 +15,8 @@ enum { DAY_S = 24 * 3600, CERTIFICATE_WARN_DAYS = 30 };
 
 /* --- certificates --- */
 
-/* `always`: also for a port without files. */
+/* Creates the TLS context for one port. Sets `*out` to NULL if the port has no TLS settings, unless
+ * `always` is true. */
 static int certificates_read_port(const struct config_tls *tls, bool always,
                                   struct tls_context **out, struct errmsg *err)
 {
@@ -39,7 +41,7 @@ int daemon_certificates_read(const struct config *config, struct daemon_certific
     const struct config_tls *rpc = &config->tls_rpc;
 
     *out = (struct daemon_certificates){0};
-    /* Checks believe the system's authorities where the agent has none. */
+    /* Health checks trust the system's CAs if the agent has no CA configured. */
     if (certificates_read_port(&config->tls_https, false, &out->https, err) != 0 ||
         certificates_read_port(
             rpc, config->tls_for_checks && rpc->ca_file == NULL && rpc->ca_path == NULL, &out->rpc,
@@ -56,7 +58,8 @@ void daemon_certificates_free(const struct daemon_certificates *certificates)
     tls_context_free(certificates->rpc);
 }
 
-/* A context stays where it is, even if its files are no longer named: running checks borrow it. */
+/* Installs `context` in `*place`. An existing context is updated in place and never freed, even if
+ * its files are no longer configured, because running checks borrow it. */
 static void certificates_take_port(struct tls_context **place, struct tls_context *context)
 {
     if (*place == NULL) {
@@ -82,7 +85,8 @@ static void certificates_take(struct daemon *daemon, const struct config *config
     daemon_certificates_watch(daemon);
 }
 
-/* Returns how many faults a port has; lowers `*least_s` to the time that is left of its files. */
+/* Returns the number of certificate problems of one port, and logs them if `logs` is true. Lowers
+ * `*least_s` to the seconds left until the port's certificate or CA expires. */
 static unsigned certificates_judge(const struct tls_context *context, const char *port, bool needed,
                                    bool logs, int64_t *least_s)
 {
@@ -159,7 +163,7 @@ static struct slice keys_at(void *context, size_t position)
 int daemon_security_use_keys(struct daemon *daemon, struct errmsg *err)
 {
     if (keys_at(daemon, 0).size == 0) {
-        return 0; /* A ring that begins empty stays so. */
+        return 0; /* A keyring that starts empty never gets a key. */
     }
     process_keep_secrets();
     daemon->trust.keys = (struct tls_keys){daemon, keys_at};
@@ -171,7 +175,7 @@ int daemon_security_use_keys(struct daemon *daemon, struct errmsg *err)
 
 /* --- tokens --- */
 
-/* Those that were kept win over the configuration's. */
+/* Applies the persisted tokens, which override those in the configuration. */
 static void tokens_apply_kept(struct daemon *daemon)
 {
     const char *name;
@@ -189,7 +193,8 @@ static void tokens_apply_kept(struct daemon *daemon)
     }
 }
 
-/* A damaged file does not stop the start: the host's programs need their agent. */
+/* Loads the persisted tokens. A damaged file does not prevent startup, because local applications
+ * depend on the agent. */
 static void tokens_load(struct daemon *daemon)
 {
     char path[PATH_MAX];
@@ -225,7 +230,7 @@ static void credentials_changed(struct daemon *daemon, bool redial)
 {
     daemon->role->on_credentials(daemon->context, redial);
     if (daemon->agent != NULL) {
-        agent_catalog_changed(daemon->agent); /* What was blocked may pass now. */
+        agent_catalog_changed(daemon->agent); /* Registrations that were denied may succeed now. */
     }
 }
 
@@ -238,13 +243,14 @@ int daemon_set_token(void *context, enum acl_use use, struct slice secret, struc
         tokens_keep(daemon, use, secret, err) != 0) {
         return -1;
     }
-    (void)slice_copy_text(secret, acl->tokens[use], sizeof(acl->tokens[use])); /* It fits. */
+    /* Every valid secret fits. */
+    (void)slice_copy_text(secret, acl->tokens[use], sizeof(acl->tokens[use]));
     log_write(LOG_INFO, "agent", "Updated agent's ACL token: token=%s", acl_use_name(use));
     credentials_changed(daemon, false);
     return 0;
 }
 
-/* --- life --- */
+/* --- life cycle --- */
 
 static void secrets_guard(const struct config *config)
 {

@@ -1,5 +1,6 @@
-/* `watches` of the configuration. Each is a process, `proconsul watch -plan`, which asks this agent
- * as any client would: so ACLs count for it, and no handler can hold the loop up. */
+/* Runs the `watches` of the configuration. Each watch is a `proconsul watch -plan` process that
+ * queries this agent like any other client. ACLs therefore apply to it, and its handler cannot
+ * block the event loop. */
 
 #include <signal.h>
 #include <stdlib.h>
@@ -16,13 +17,13 @@ enum { WATCH_RESTART_MS = 5000, WATCH_LINE_BYTES = 1024 };
 
 struct daemon_watch {
     struct daemon_watch *next;
-    char *input;   /* owned */
-    size_t number; /* its place in the configuration */
+    char *input;   /* the JSON for the process's standard input; owned */
+    size_t number; /* the watch's position in the configuration */
     uv_process_t process;
-    uv_pipe_t output;  /* its own, and its handlers' */
-    unsigned handles;  /* of the two, that are not closed */
-    uint64_t start_ms; /* not before */
-    bool dismissed;    /* it is in no list, and freed with its handles */
+    uv_pipe_t output;  /* output of the process and its handlers */
+    unsigned handles;  /* how many of `process` and `output` are still open */
+    uint64_t start_ms; /* earliest time for the next start */
+    bool dismissed;    /* removed from the list; freed when its handles have closed */
     char line[WATCH_LINE_BYTES];
 };
 
@@ -63,7 +64,8 @@ static void watch_on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *out)
     *out = uv_buf_init(watch->line, sizeof(watch->line) - 1);
 }
 
-/* What handlers say may be the value of a key: as in Consul, only the level debug has it. */
+/* Logs the output of a watch. A handler's output may contain the value of a key, so as in Consul it
+ * is logged only at debug level. */
 static void watch_on_output(uv_stream_t *stream, ssize_t count, const uv_buf_t *buffer)
 {
     const struct daemon_watch *watch = stream->data;
@@ -82,7 +84,8 @@ static void watch_on_output(uv_stream_t *stream, ssize_t count, const uv_buf_t *
     }
 }
 
-/* The plan may have a token: it travels in a file without a name, not among the arguments. */
+/* Starts the watch process. The plan may contain a token, so it is passed in an anonymous file and
+ * not on the command line. */
 static void watch_start(const struct daemon *daemon, struct daemon_watch *watch)
 {
     char name[] = "proconsul", command[] = "watch", option[] = "-plan";
@@ -101,7 +104,7 @@ static void watch_start(const struct daemon *daemon, struct daemon_watch *watch)
 
     watch->start_ms = uv_now(daemon->loop) + WATCH_RESTART_MS;
     if (input >= 0 && pwrite(input, watch->input, size, 0) == (ssize_t)size) {
-        (void)uv_pipe_init(daemon->loop, &watch->output, 0); /* Never fails. */
+        (void)uv_pipe_init(daemon->loop, &watch->output, 0); /* Cannot fail. */
         watch->handles = 2;
         watch->process.data = watch->output.data = watch;
         const int rc = uv_spawn(daemon->loop, &watch->process, &options);
@@ -112,7 +115,8 @@ static void watch_start(const struct daemon *daemon, struct daemon_watch *watch)
             (void)uv_read_start((uv_stream_t *)&watch->output, watch_on_alloc, watch_on_output);
         }
         if (rc == 0 && daemon->open_files_before > 0 && getrlimit(RLIMIT_NOFILE, &files) == 0) {
-            files.rlim_cur = daemon->open_files_before; /* as for script checks */
+            /* Restore the original limit, as for script checks. */
+            files.rlim_cur = daemon->open_files_before;
             (void)prlimit(watch->process.pid, RLIMIT_NOFILE, &files, NULL);
         }
     }
@@ -130,7 +134,8 @@ void daemon_watches_tick(struct daemon *daemon)
     }
 }
 
-/* The options with which a client reaches this agent. Returns owned. */
+/* Returns the command-line options with which a client connects to this agent. The caller owns the
+ * result. */
 static json_t *watch_options(const struct daemon *daemon, const struct config_tls *tls)
 {
     const struct config *config = daemon->config;
@@ -142,7 +147,7 @@ static json_t *watch_options(const struct daemon *daemon, const struct config_tl
     const int size = (int)strcspn(first, " \t");
     const bool v6 = memchr(first, ':', (size_t)size) != NULL;
 
-    /* Linux takes "any address" for this host. */
+    /* The wildcard address works too, because Linux treats it as the local host. */
     return json_pack("[o, o, o]",
                      json_sprintf("-http-addr=http%s://%s%.*s%s:%d", plain ? "" : "s",
                                   v6 ? "[" : "", size, first, v6 ? "]" : "",
@@ -159,7 +164,8 @@ void daemon_watches_set(struct daemon *daemon, const struct config *config)
         daemon->watches = watch->next;
         watch->dismissed = true;
         if (watch->handles > 0 && uv_is_active((uv_handle_t *)&watch->process)) {
-            (void)uv_process_kill(&watch->process, SIGKILL); /* Its handler gets SIGTERM. */
+            /* The watch's handler then gets SIGTERM. */
+            (void)uv_process_kill(&watch->process, SIGKILL);
         }
         watch_release(watch);
     }

@@ -1,3 +1,6 @@
+/* Sets up the process and its data directory, notifies the service manager, and supervises
+ * shutdown. */
+
 #include "server/daemon/process.h"
 
 #include <assert.h>
@@ -28,23 +31,29 @@
 #include "server/base/version.h"
 
 enum {
-    PROCESS_STOP_MS_MAX = 10 * 1000,     /* for the parts of a server to stop: a disk may hang */
-    PROCESS_MAPPED_BYTES_MIN = 1 << 20,  /* what is as large is mapped, and unmapped when freed */
-    PROCESS_TABLE_BYTES_MIN = 1 << 14,   /* the same while the process starts */
-    PROCESS_TRIMMED_BYTES_MIN = 1 << 19, /* free at the heap's end: is given back */
-    PROCESS_ARENAS_MAX = 2,              /* the loop's, and one for all other threads */
-    PROCESS_OPEN_FILES_WARN = 4096 /* fewer are too few for the connections that are allowed */
+    /* longest time for the components to stop, in case a disk hangs */
+    PROCESS_STOP_MS_MAX = 10 * 1000,
+    /* Blocks of this size or more are mapped separately, and are unmapped when freed. */
+    PROCESS_MAPPED_BYTES_MIN = 1 << 20,
+    PROCESS_TABLE_BYTES_MIN = 1 << 14, /* the mapping threshold during startup */
+    /* This much free memory at the top of the heap is returned to the system. */
+    PROCESS_TRIMMED_BYTES_MIN = 1 << 19,
+    /* Number of malloc arenas: one for the event loop, and one for all other threads. */
+    PROCESS_ARENAS_MAX = 2,
+    /* A lower limit is too small for the permitted number of connections. */
+    PROCESS_OPEN_FILES_WARN = 4096
 };
 
-/* --- before the loop --- */
+/* --- before the event loop starts --- */
 
-/* glibc raises both bounds to the largest block that was ever freed, and gives each thread a heap
- * of its own: after one long listing or snapshot in each of them, tens of MiB would stay. */
+/* By default, glibc raises its mmap and trim thresholds to fit the largest block ever freed, and
+ * gives each thread its own heap. One large listing or snapshot per thread would then keep tens of
+ * MiB resident. */
 void process_tame_allocator(bool started)
 {
 #ifdef __GLIBC__
-    /* The tables that the start allocates are mostly never used. Mapped, they are not even zeroed.
-     */
+    /* Most of the tables allocated at startup are never used. If they are mapped, their pages are
+     * not touched, not even to zero them. */
     (void)mallopt(M_MMAP_THRESHOLD, started ? PROCESS_MAPPED_BYTES_MIN : PROCESS_TABLE_BYTES_MIN);
     (void)mallopt(M_TRIM_THRESHOLD, PROCESS_TRIMMED_BYTES_MIN);
     (void)mallopt(M_ARENA_MAX, PROCESS_ARENAS_MAX);
@@ -72,9 +81,10 @@ static int process_drop_object(struct dl_phdr_info *object, size_t size, void *c
         const uintptr_t begin = (object->dlpi_addr + part->p_vaddr) & ~(page - 1);
         const uintptr_t end = object->dlpi_addr + part->p_vaddr + part->p_memsz;
 
-        /* Never what may have been written: that would come back as it is in the file. */
+        /* Skip writable segments, because dropping their pages would discard our changes. */
         if (part->p_type == PT_LOAD && (part->p_flags & PF_W) == 0) {
-            (void)madvise((void *)begin, end - begin, MADV_DONTNEED); /* Else they stay. */
+            /* On failure, the pages stay. */
+            (void)madvise((void *)begin, end - begin, MADV_DONTNEED);
         }
     }
     return 0;
@@ -85,16 +95,17 @@ void process_drop_start(void)
     (void)dl_iterate_phdr(process_drop_object, NULL);
 }
 
-/* What a parent had ignored or blocked is inherited: without SIGCHLD nobody learns how a script
- * check ended, and a blocked SIGTERM would stop nothing. */
+/* Ignored and blocked signals are inherited from the parent. With SIGCHLD ignored we could not get
+ * the exit status of a script check, and with SIGTERM blocked we could not be stopped. */
 void process_reset_signals(void)
 {
     sigset_t none;
 
-    (void)sigemptyset(&none); /* None of these can fail, with what they are given. */
+    (void)sigemptyset(&none); /* These calls cannot fail with these arguments. */
     (void)pthread_sigmask(SIG_SETMASK, &none, NULL);
     (void)signal(SIGCHLD, SIG_DFL);
-    (void)signal(SIGPIPE, SIG_IGN); /* a write to a closed connection is an error code, no death */
+    /* Make a write to a closed connection return an error instead of killing the process. */
+    (void)signal(SIGPIPE, SIG_IGN);
 }
 
 uint64_t process_raise_open_files(void)
@@ -173,7 +184,8 @@ int process_write_file(const char *dir, const char *name, const char *text, stru
     return errno == 0 ? 0 : errmsg_set_errno(err, -1, "cannot write %.300s/%s", dir, name);
 }
 
-/* The id kept in data_dir. 0 with the id zero when there is none yet. */
+/* Reads the node ID from data_dir. If the file does not exist, returns 0 and sets the ID to
+ * zero. */
 static int process_read_node_id(const char *dir, struct uuid *id, struct errmsg *err)
 {
     char file[4096];
@@ -186,10 +198,10 @@ static int process_read_node_id(const char *dir, struct uuid *id, struct errmsg 
         return errno == ENOENT ? 0 : errmsg_set_errno(err, -1, "cannot open %.300s", file);
     }
     const ssize_t count = read(fd, text, sizeof(text));
-    (void)close(fd); /* only read from */
+    (void)close(fd); /* The file was only read. */
     size_t size = count > 0 ? (size_t)count : 0;
     while (size > 0 && (text[size - 1] == '\n' || text[size - 1] == ' ')) {
-        size--; /* Consul's file, or one edited by hand, may end so. */
+        size--; /* A file written by Consul or edited by hand may end in whitespace. */
     }
     if (!uuid_parse(slice_from(text, size), id)) {
         return errmsg_set(err, -1, "%.300s does not contain a node ID; restore or remove the file",
@@ -198,7 +210,8 @@ static int process_read_node_id(const char *dir, struct uuid *id, struct errmsg 
     return 0;
 }
 
-/* Whether to go on without what was to be read or kept. */
+/* Returns whether to continue after failing to read or save the node ID, and logs a warning if
+ * so. */
 static bool process_goes_on(bool must_keep, const struct errmsg *err)
 {
     if (!must_keep) {
@@ -219,7 +232,7 @@ int process_choose_node_id(const char *data_dir, const char *configured, bool mu
     }
     if (configured != NULL) {
         const bool parsed = uuid_parse(slice_from_text(configured), id);
-        assert(parsed); /* The configuration was checked. */
+        assert(parsed); /* The configuration was validated earlier. */
     } else {
         *id = uuid_is_zero(&kept) ? random_uuid() : kept;
     }
@@ -233,7 +246,7 @@ int process_choose_node_id(const char *data_dir, const char *configured, bool mu
     return 0;
 }
 
-/* --- service manager, pid file --- */
+/* --- service manager and pid file --- */
 
 void process_notify(const char *state)
 {
@@ -273,13 +286,14 @@ int process_write_pid_file(const char *path, struct errmsg *err)
     return 0;
 }
 
-/* --- the guard --- */
+/* --- the shutdown guard --- */
 
-/* While the parts stop, the loop does not run, or waits for a worker, and a disk that hangs can
- * hold it up for ever: so signals go to a thread, which also sees to it that there is an end. */
+/* While the components stop, the event loop is either not running or waiting for a worker, and a
+ * hung disk can block it forever. A separate thread therefore handles signals and enforces a
+ * deadline. These values are the bytes that it receives through a pipe. */
 enum { GUARD_SIGNAL = 1, GUARD_DONE };
 
-/* Of the process: what a signal handler and the thread can reach. */
+/* This state is global, so that the signal handler can reach it. */
 static struct {
     pthread_t thread;
     int read_fd, write_fd;
@@ -292,7 +306,7 @@ static void process_guard_tell(char what)
     const int error = errno;
     const ssize_t written = write(process_guard.write_fd, &what, 1);
 
-    (void)written; /* A pipe that is full tells as much. */
+    (void)written; /* If the pipe is full, the thread has been woken up already. */
     errno = error;
 }
 
@@ -317,7 +331,7 @@ static void *process_guard_run(void *context)
                 LOG_ERROR, "agent",
                 "shutdown did not finish in %d ms, exiting immediately; check for a hung disk",
                 PROCESS_STOP_MS_MAX);
-            _exit(1); /* As after a second signal. */
+            _exit(1); /* Exit as after a second signal. */
         }
         if (poll(&told, 1, (int)(end_ms - now_ms)) == 1 && read(told.fd, &what, 1) == 1 &&
             what == GUARD_SIGNAL) {
@@ -337,7 +351,8 @@ bool process_guard_start(void (*on_signal)(void *context), void *context)
                   strerror(errno));
         return false;
     }
-    process_guard.read_fd = fds[0]; /* Both stay open: a signal may come at any time. */
+    /* Never close the pipe, because a signal may arrive at any time. */
+    process_guard.read_fd = fds[0];
     process_guard.write_fd = fds[1];
     process_guard.on_signal = on_signal;
     process_guard.context = context;
@@ -345,7 +360,7 @@ bool process_guard_start(void (*on_signal)(void *context), void *context)
         log_write(LOG_WARN, "agent", "shutting down without a timeout: cannot start a thread");
         return false;
     }
-    (void)sigaction(SIGTERM, &action, NULL); /* Cannot fail for these two. */
+    (void)sigaction(SIGTERM, &action, NULL); /* Cannot fail for SIGTERM or SIGINT. */
     (void)sigaction(SIGINT, &action, NULL);
     return true;
 }
@@ -353,12 +368,14 @@ bool process_guard_start(void (*on_signal)(void *context), void *context)
 void process_guard_end(void)
 {
     process_guard_tell(GUARD_DONE);
-    (void)pthread_join(process_guard.thread, NULL); /* It is there, and ends now. */
+    /* Cannot fail: the thread exists and is about to exit. */
+    (void)pthread_join(process_guard.thread, NULL);
 }
 
 void process_keep_secrets(void)
 {
-    /* Neither fails with these arguments. The limit alone would not stop a dump into a pipe. */
+    /* Neither call can fail with these arguments. The limit alone would not prevent a core dump to
+     * a pipe. */
     (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
     (void)prctl(PR_SET_DUMPABLE, 0);
 }
@@ -378,7 +395,8 @@ int process_mark_folder(const char *dir, struct errmsg *err)
 {
     char path[4096], text[32] = "";
 
-    /* Beside Consul's files we would begin an empty cluster, and tell Patroni that it has none. */
+    /* Refuse a Consul data directory. We would start an empty cluster beside Consul's files, and
+     * Patroni would find all its keys missing. */
     for (int i = 0; i < 2; i++) {
         (void)snprintf(path, sizeof(path), "%s/raft/%s", dir,
                        i == 0 ? "raft.db" : "wal/wal-meta.db");
@@ -396,7 +414,7 @@ int process_mark_folder(const char *dir, struct errmsg *err)
 
     if (file != NULL) {
         text[fread(text, 1, sizeof(text) - 1, file)] = '\0';
-        (void)fclose(file); /* Only read from. */
+        (void)fclose(file); /* The file was only read. */
     }
     const long found = strtol(text, NULL, 10);
 
@@ -417,6 +435,7 @@ int process_mark_folder(const char *dir, struct errmsg *err)
                   PROCONSUL_VERSION);
     }
     (void)snprintf(text, sizeof(text), "%d\n", PROCONSUL_FORMAT);
-    (void)process_write_file(dir, "format", text, NULL); /* On a full disk the next start does. */
+    /* If the disk is full, the next start writes the file. */
+    (void)process_write_file(dir, "format", text, NULL);
     return 0;
 }

@@ -1,8 +1,9 @@
 #ifndef SERVER_DAEMON_PROCESS_H
 #define SERVER_DAEMON_PROCESS_H
 
-/* What a server needs of the system around it: memory, signals, its folder and identity, the
- * service manager, and a guard that sees to it that the process ends. Once per process. */
+/* The agent's dealings with the operating system: memory, signals, the data directory, the node ID,
+ * the service manager, and a guard that limits how long shutdown takes. These functions affect the
+ * whole process. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -10,55 +11,68 @@
 #include "kv/util/errmsg.h"
 #include "kv/util/uuid.h"
 
-/* Has glibc give back what a long listing or snapshot took. Before the start, and after it. */
+/* Configures glibc's allocator to return the memory of large listings and snapshots to the system.
+ * Call it with `started` false before startup and with `started` true afterwards. Does nothing with
+ * other C libraries. */
 void process_tame_allocator(bool started);
-/* Gives the free pages amid the heap back to the system: a burst leaves many. */
+/* Returns free pages in the middle of the heap to the system. A burst of requests leaves many of
+ * them. */
 void process_trim(void);
-/* Drops the pages of program and libraries that only the start has needed: what is used again is
- * read from the page cache. Halves what an idle agent occupies. */
+/* Unmaps the read-only pages of the program and its libraries, many of which only startup needs.
+ * Pages that are used again come back from the page cache. This halves the resident memory of an
+ * idle agent. */
 void process_drop_start(void);
-/* Undoes what a parent had ignored or blocked. */
+/* Unblocks all signals and restores the default action of SIGCHLD, in case the parent process
+ * changed them. Also ignores SIGPIPE. Cannot fail. */
 void process_reset_signals(void);
-/* As many open files as the system grants: each connection and long poll is one. Returns the limit
- * as it was found; 0 when it cannot be read. */
+/* Raises the limit on open files to the hard limit, because every connection and blocking query
+ * needs a descriptor. Returns the previous limit, or 0 if it cannot be read. Failures are
+ * logged. */
 uint64_t process_raise_open_files(void);
 
-/* Errors below: -1, with the text in `err`. */
-
-/* Creates data_dir and its missing parents. */
+/* Creates the data directory (mode 0700) and any missing parents. Returns 0, or -1 with `err`
+ * set. */
 int process_make_folder(const char *path, struct errmsg *err);
-/* Two servers on one folder would destroy each other's log. `*lock_fd`, the caller's to close,
- * holds the lock; it goes with the process. */
+/* Locks the data directory, because two servers that shared it would corrupt each other's log. The
+ * lock is held until the caller closes `*lock_fd` or the process exits. Returns 0, or -1 with `err`
+ * set. The caller must close `*lock_fd` if it is not -1, even after a failure. */
 int process_lock_folder(const char *path, int *lock_fd, struct errmsg *err);
-/* The node's id: the configured one, else the one kept in data_dir, else a new one, which is kept
- * there. Either text may be NULL. `must_keep`: a server is its id, so one that cannot be read or
- * kept is an error; a client agent takes another one, and logs that. */
+/* Sets `*id` to the node ID. It uses `configured`, or else the ID in data_dir, or else a new random
+ * ID, and saves the result in data_dir. `data_dir` and `configured` may be NULL.
+ *
+ * A server passes `must_keep`, because Raft identifies it by this ID. The function then returns -1
+ * with `err` set if the ID cannot be read or saved. Without `must_keep`, it logs a warning and
+ * continues. Returns 0 on success. */
 int process_choose_node_id(const char *data_dir, const char *configured, bool must_keep,
                            struct uuid *id, struct errmsg *err);
 
-/* Tells the service manager, if there is one ("READY=1"): systemd's protocol, a datagram to the
- * socket that it named. */
+/* Sends `state`, such as "READY=1", to the service manager using systemd's sd_notify protocol. Does
+ * nothing if NOTIFY_SOCKET is not set. A failure to send is logged. */
 void process_notify(const char *state);
+/* Writes the process ID to the file at `path`. Returns 0, or -1 with `err` set. */
 int process_write_pid_file(const char *path, struct errmsg *err);
 
-/* While the parts of a server stop, its loop does not run: a thread takes SIGTERM and SIGINT, calls
- * `on_signal` for each, and ends the process if process_guard_end does not come within ten seconds.
- * False: there is no such thread, which was logged. */
+/* Starts a thread that supervises shutdown, during which the event loop does not run. The thread
+ * calls `on_signal` for each SIGTERM or SIGINT, and exits the process unless process_guard_end is
+ * called within ten seconds. Logs a warning and returns false if the thread cannot be started. */
 bool process_guard_start(void (*on_signal)(void *context), void *context);
+/* Stops the guard thread and waits for it. Call it only if process_guard_start returned true. */
 void process_guard_end(void);
 
-/* Writes dir/name, with mode 0600, so that it is whole or as before. Returns 0, or -1 with `err`.
- */
+/* Replaces the file dir/name atomically and durably with `text`, using mode 0600. Returns 0, or -1
+ * with `err` set. */
 int process_write_file(const char *dir, const char *name, const char *text, struct errmsg *err);
-/* The process holds secrets: it leaves no core dump, and others of its user cannot read its memory.
- */
+/* Protects the secrets in memory by disabling core dumps and preventing other processes of the same
+ * user from reading this process's memory. Cannot fail. */
 void process_keep_secrets(void);
 
-/* Tells systemd's watchdog, if there is one, that the process lives. Returns in how many
- * milliseconds to call again. */
+/* Sends a keep-alive to systemd's watchdog, if it is enabled. Returns the number of milliseconds
+ * until the next call is due. */
 uint64_t process_pulse(void);
-/* Before a server writes to its data_dir: refuses one of a later PROCONSUL_FORMAT (-1, with `err`),
- * and says in the log when there will be no way back from this one. */
+/* Checks the format of a server's data directory and marks it with PROCONSUL_FORMAT. Call it before
+ * writing to the directory. Logs a warning if it upgrades an older format, because that prevents a
+ * downgrade. Returns 0, or -1 with `err` set if the directory belongs to Consul or has a newer
+ * format. */
 int process_mark_folder(const char *dir, struct errmsg *err);
 
 #endif

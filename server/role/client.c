@@ -1,3 +1,6 @@
+/* The client agent role: it starts and stops the components of an agent that forwards requests to
+ * the servers. */
+
 #include "server/role/role.h"
 
 #include <inttypes.h>
@@ -10,18 +13,20 @@
 #include "server/role/client_catalog.h"
 #include "server/role/client_dns.h"
 
-enum { CLIENT_PAUSE_MS = 3000 }; /* between two ticks, which are due each second */
+enum { CLIENT_PAUSE_MS = 3000 }; /* a gap this long between the one-second ticks is a pause */
 
 struct client {
     struct daemon daemon;
     struct upstream *upstream;
     struct client_catalog catalog;
-    struct client_dns *dns;        /* NULL: off */
-    struct upstream_call *telling; /* a coordinate or a note; NULL: none */
-    uint64_t paused_ms, woken_ms;  /* a pause that the servers have yet to hear of; 0: none */
+    struct client_dns *dns;        /* NULL if DNS is off */
+    struct upstream_call *telling; /* the coordinate update or journal note in progress, or NULL */
+    /* The length and the end of a pause that has not been reported to the servers yet. paused_ms is
+     * 0 if there is none. */
+    uint64_t paused_ms, woken_ms;
 };
 
-/* All that may be alive: who of them serves is upstream's to find out. */
+/* Passes all servers that may be alive to upstream, which finds out which of them respond. */
 static void client_on_member(void *context)
 {
     struct client *client = context;
@@ -30,7 +35,7 @@ static void client_on_member(void *context)
     size_t count = 0;
 
     if (membership == NULL) {
-        return; /* It starts: client_start looks itself. */
+        return; /* Membership is still starting. client_start calls this function afterwards. */
     }
     for (size_t i = 0; i < membership_count(membership) && count < UPSTREAM_SERVERS_MAX; i++) {
         const struct member *member = membership_at(membership, i);
@@ -129,7 +134,8 @@ static void client_on_noted(void *context, const struct upstream_answer *answer)
     }
 }
 
-/* Tells the journal, if a server is there. */
+/* Sends a journal note, if a server is connected and no other note or coordinate update is in
+ * progress. */
 static void client_note(struct client *client, const char *target)
 {
     const struct upstream_request request = {
@@ -151,7 +157,7 @@ static void client_end(void *context)
         agent_retire(client->daemon.agent);
         membership_leave(client->daemon.membership, client_on_left, client);
     } else {
-        client_note(client, "/v1/internal/note"); /* The stop does not wait for the answer. */
+        client_note(client, "/v1/internal/note"); /* Shutdown does not wait for the response. */
         daemon_drain(&client->daemon);
     }
 }
@@ -207,8 +213,8 @@ static void client_tell_coordinate(void *context)
     buffer_deinit(&body);
 }
 
-/* From outside, a machine that stands still looks like one that is cut off. Only the agent can tell
- * the journal which it was. */
+/* Reports pauses of this process to the journal. To other nodes, a paused machine looks the same as
+ * a network partition, so only this agent can tell the difference. */
 static void client_tick(void *context, uint64_t elapsed_ms)
 {
     struct client *client = context;

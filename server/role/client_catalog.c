@@ -1,3 +1,6 @@
+/* Implements a client agent's catalog reads, writes and change notifications as requests to a
+ * server. */
+
 #include "server/role/client_catalog.h"
 
 #include <assert.h>
@@ -10,14 +13,15 @@
 #include "server/state/command.h"
 
 enum {
-    CLIENT_EFAILED = -1, /* client_catalog.failure says why */
+    CLIENT_EFAILED = -1, /* the reason is in client_catalog.failure */
     CLIENT_HTTP_REFUSED = 409,
-    CLIENT_WATCH_MS = 5 * 60 * 1000,  /* how long a server waits for a change */
-    CLIENT_WATCH_AGAIN_MS = 1000,     /* after a failure or change, */
-    CLIENT_WATCH_REST_MS = 60 * 1000, /* and at most, where one change follows the other */
+    CLIENT_WATCH_MS = 5 * 60 * 1000, /* wait time of the blocking query */
+    /* shortest delay before the next query, after a failure or change */
+    CLIENT_WATCH_AGAIN_MS = 1000,
+    CLIENT_WATCH_REST_MS = 60 * 1000, /* longest such delay, reached when changes keep coming */
 };
 
-/* A read of what the catalog has of a node. */
+/* A read of one node's catalog records. */
 struct client_read {
     LIST_ENTRY(client_read) entry;
     struct upstream_call *call;
@@ -27,7 +31,8 @@ struct client_read {
 
 /* --- reads --- */
 
-/* Tells what one registration has: its checks, or the node or service. False: it is malformed. */
+/* Passes one registration to the reader: its checks if `checks` is true, and otherwise its service
+ * or node. Returns false if a check is malformed. */
 static bool client_tell(const struct agent_catalog_reader *reader,
                         const struct catalog_registration *registration, bool checks)
 {
@@ -49,7 +54,8 @@ static bool client_tell(const struct agent_catalog_reader *reader,
     return true;
 }
 
-/* Tells all that the answer has: first node and services, then the checks. */
+/* Passes a server's response to the reader, first the node and services and then the checks.
+ * Returns NULL, or an error text. */
 static const char *client_tell_all(const struct client_read *read, struct slice body)
 {
     for (int checks = 0; checks < 2; checks++) {
@@ -62,7 +68,7 @@ static const char *client_tell_all(const struct client_read *read, struct slice 
                 return "the server's response is malformed";
             }
             if (!slice_equal_nocase(registration.node.name, buffer_slice(&read->node))) {
-                return NULL; /* Another node, whose id begins like this name. */
+                return NULL; /* This is a different node, whose ID has our node name as a prefix. */
             }
             if (!client_tell(&read->reader, &registration, checks == 1)) {
                 return "the server's response is malformed";
@@ -129,7 +135,7 @@ static void client_fetch(void *context, struct slice node, bool stale,
     }
 }
 
-/* --- changes by others --- */
+/* --- watching for changes --- */
 
 static void client_watch(struct client_catalog *catalog);
 
@@ -147,14 +153,15 @@ static void client_on_watched(void *context, const struct upstream_answer *answe
         (void)uv_timer_start(&catalog->again, client_on_again, CLIENT_WATCH_AGAIN_MS, 0);
         return;
     }
-    /* Another one than before, not a larger one: the servers may have been restored. */
+    /* Treat any different index as a change, because a restore can make the index go down. */
     if (answer->index == catalog->watched_index) {
         client_watch(catalog);
         return;
     }
     catalog->watched_index = answer->index;
     agent_catalog_changed(catalog->watcher);
-    /* Two agents of one name would else take turns in writing their node, as fast as they can. */
+    /* Back off while changes keep coming. Otherwise two agents with the same name would overwrite
+     * each other's node as fast as they can. */
     const uint64_t waited_ms = uv_now(catalog->again.loop) - catalog->begun_ms;
 
     catalog->rest_ms = waited_ms < 2 * catalog->rest_ms ? 2 * catalog->rest_ms : 0;
@@ -183,7 +190,7 @@ static void client_watch(struct client_catalog *catalog)
         catalog->watch = upstream_call(catalog->upstream, &request, client_on_watched, catalog);
     }
     buffer_deinit(&target);
-    if (catalog->watch == NULL) { /* no memory */
+    if (catalog->watch == NULL) { /* out of memory */
         (void)uv_timer_start(&catalog->again, client_on_again, CLIENT_WATCH_AGAIN_MS, 0);
     }
 }
@@ -226,7 +233,7 @@ static void client_on_written(void *context, const struct upstream_answer *answe
     }
 }
 
-/* Ends those that were not sent; at the end of the process all others, too. */
+/* Fails the writes that could not be sent, or all writes if `all` is true. */
 static void client_fail_writes(struct client_catalog *catalog, bool all, const char *failure)
 {
     for (size_t i = 0; i < AGENT_PROPOSALS_MAX; i++) {
@@ -248,7 +255,8 @@ static void client_on_unsent(uv_timer_t *timer)
     client_fail_writes(timer->data, false, "out of memory");
 }
 
-/* Writing the same record twice does no harm. */
+/* Sends a catalog write. The request is repeatable, because writing the same record twice is
+ * harmless. */
 static void client_send(struct client_catalog *catalog, struct slice token,
                         const struct buffer *command, agent_catalog_done done, void *context)
 {
@@ -261,7 +269,7 @@ static void client_send(struct client_catalog *catalog, struct slice token,
 
     while (write->done != NULL) {
         write++;
-        assert(write < catalog->writes + AGENT_PROPOSALS_MAX); /* The agent sends no more. */
+        assert(write < catalog->writes + AGENT_PROPOSALS_MAX); /* The agent keeps to this limit. */
     }
     *write = (struct client_write){.catalog = catalog, .done = done, .context = context};
     if (!command->failed) {
@@ -302,7 +310,7 @@ static const char *client_strerror(void *context, int error)
     return catalog->failure;
 }
 
-/* --- life --- */
+/* --- life cycle --- */
 
 void client_catalog_init(struct client_catalog *catalog, uv_loop_t *loop, struct upstream *upstream,
                          const struct acl_settings *acl)

@@ -1,8 +1,8 @@
 #ifndef SERVER_ROLE_CLIENT_CATALOG_H
 #define SERVER_ROLE_CLIENT_CATALOG_H
 
-/* A client agent's way into the cluster's catalog: it asks its servers, whose endpoints for that
- * are in server/v1/client_api.c. */
+/* A client agent's access to the cluster catalog. It sends HTTP requests to a server, which handles
+ * them in server/v1/client_api.c. */
 
 #include <sys/queue.h>
 #include <uv.h>
@@ -10,12 +10,12 @@
 #include "server/agent/agent.h"
 #include "server/forward/upstream.h"
 
-/* A write under way. */
+/* A catalog write in progress. */
 struct client_write {
     struct client_catalog *catalog;
-    agent_catalog_done done; /* NULL: the place is free */
+    agent_catalog_done done; /* NULL if the slot is free */
     void *context;
-    struct upstream_call *call; /* NULL: there was no memory for one */
+    struct upstream_call *call; /* NULL if the call could not be allocated */
 };
 
 struct client_catalog {
@@ -24,27 +24,29 @@ struct client_catalog {
     char failure[256]; /* why the last write failed */
     struct client_write writes[AGENT_PROPOSALS_MAX];
     LIST_HEAD(, client_read) reads;
-    /* The query that waits for a change of our node by others. */
+    /* The blocking query that waits for changes to this node's catalog records. */
     struct upstream_call *watch;
-    struct agent *watcher; /* who is told; NULL: nobody yet */
-    const char *watched;   /* the node */
+    struct agent *watcher; /* the agent to notify; NULL before client_catalog_watch */
+    const char *watched;   /* name of the watched node */
     uint64_t watched_index;
-    uv_timer_t again;  /* after a failure or change */
-    uint64_t rest_ms;  /* how long after the last change */
-    uint64_t begun_ms; /* when the query was sent */
-    uv_timer_t unsent; /* answers writes for which there was no memory */
+    uv_timer_t again;  /* restarts the blocking query after a failure or change */
+    uint64_t rest_ms;  /* the delay that was used after the last change */
+    uint64_t begun_ms; /* when the blocking query was sent */
+    uv_timer_t unsent; /* fails the writes whose call could not be allocated */
 };
 
-/* All is borrowed. The memory must stay until the loop has closed its timer. */
+/* Initializes `catalog`. Cannot fail. The other arguments are borrowed. `catalog` must stay valid
+ * until the event loop has closed its timers after client_catalog_deinit. */
 void client_catalog_init(struct client_catalog *catalog, uv_loop_t *loop, struct upstream *upstream,
                          const struct acl_settings *acl);
-/* What the agent is given. */
+/* Returns the callbacks through which the agent reads and writes the catalog. They borrow
+ * `catalog`. */
 struct agent_catalog client_catalog_of(struct client_catalog *catalog);
-/* From now on the agent is told when the catalog's records of `node` change, be it by the agent
- * itself. `node` is borrowed. */
+/* Starts calling agent_catalog_changed whenever the catalog records of `node` change, including
+ * through the agent's own writes. `agent` and `node` are borrowed. */
 void client_catalog_watch(struct client_catalog *catalog, struct agent *agent, const char *node);
-/* Ends all that is under way, each with its answer: after agent_free, before upstream_free. No
- * effect on zeroed memory. */
+/* Fails all reads and writes in progress, calling their callbacks, and closes the timers. Call it
+ * after agent_free and before upstream_free. Does nothing for a zeroed struct. */
 void client_catalog_deinit(struct client_catalog *catalog);
 
 #endif

@@ -1,3 +1,6 @@
+/* Connects a client agent's DNS responder to the mirror, fetches mirror entries from the servers,
+ * and saves the mirror to disk. */
+
 #include "server/role/client_dns.h"
 
 #include <assert.h>
@@ -11,19 +14,22 @@
 #include "server/snapshot/snapshot.h"
 
 enum {
-    TICK_MS = 1000, /* between updates of the mirror's age in the responder */
-    WAIT_S = 60,    /* of a blocking query: a server that has lost its leader says so then */
-    ANSWER_MS = WAIT_S * 1000 * 17 / 16 + 5000, /* up to a sixteenth is added to the wait */
-    SAVE_MS = 2000,                             /* after a change, for others to come with it */
-    WANTS_BYTES_MAX = 64 * 1024,                /* of names that DNS threads ask for in one turn */
+    TICK_MS = 1000, /* how often the responder is told the mirror's age */
+    /* Wait time of a blocking query. A server that has lost its leader reports that when the wait
+     * ends. */
+    WAIT_S = 60,
+    ANSWER_MS = WAIT_S * 1000 * 17 / 16 + 5000, /* the server adds up to 1/16 of jitter */
+    SAVE_MS = 2000, /* delay before saving a change, so that changes are saved together */
+    /* Total size of the queued names that DNS threads want the mirror to fetch. */
+    WANTS_BYTES_MAX = 64 * 1024,
 };
 
 #define STORE_BYTES ((size_t)64 << 20)
 
-/* A subject's question to the servers. */
+/* The request that fetches one mirror entry from the servers. */
 struct client_dns_fetch {
     struct client_dns *dns;
-    struct upstream_call *call; /* NULL: none is under way */
+    struct upstream_call *call; /* NULL if no request is in progress */
 };
 
 struct client_dns {
@@ -33,25 +39,26 @@ struct client_dns {
     struct store *store;
     struct mirror *mirror;
     struct dns_mirror source;
-    uv_timer_t timer; /* until the mirror has something to do */
+    uv_timer_t timer; /* fires when the mirror has work to do */
     uv_timer_t save_timer;
-    uv_async_t async; /* there are `wants` */
-    unsigned handles; /* open */
+    uv_async_t async; /* signals that `wants` is not empty */
+    unsigned handles; /* number of open libuv handles */
     pthread_mutex_t lock;
-    struct buffer wants;            /* under the lock: u8 kind and a string for each */
-    struct snapshot_dir *snapshots; /* NULL: nothing outlives the process */
-    struct snapshot_writer *writer; /* writes in a worker; NULL: none does */
+    /* Names to fetch, each encoded as a u8 kind and a string. Protected by `lock`. */
+    struct buffer wants;
+    struct snapshot_dir *snapshots; /* NULL if the mirror is not saved to disk */
+    struct snapshot_writer *writer; /* the save that a worker thread is running, or NULL */
     uv_work_t save;
     int save_rc;
     struct errmsg save_err;
-    uint64_t saved; /* the mirror's version that the folder has, or will have */
+    uint64_t saved; /* the mirror version that is saved or is being saved */
     bool stopped;
     struct client_dns_fetch fetches[MIRROR_ENTRIES_MAX];
 };
 
 static uint64_t dns_now_ms(void)
 {
-    return uv_hrtime() / 1000000; /* the monotonic clock, as DNS reads it */
+    return uv_hrtime() / 1000000; /* the same monotonic clock that the responder uses */
 }
 
 static void dns_turn(struct client_dns *dns);
@@ -63,7 +70,7 @@ static void dns_on_timer(uv_timer_t *timer)
 
 static void dns_on_save_timer(uv_timer_t *timer);
 
-/* Lets the mirror ask what is due. */
+/* Lets the mirror send the requests that are due, and schedules a save if it has changed. */
 static void dns_turn(struct client_dns *dns)
 {
     const uint64_t now_ms = dns_now_ms();
@@ -77,7 +84,7 @@ static void dns_turn(struct client_dns *dns)
     }
 }
 
-/* --- what the mirror needs --- */
+/* --- callbacks for the mirror --- */
 
 static void fetch_on_answer(void *context, const struct upstream_answer *answer)
 {
@@ -164,20 +171,21 @@ static void dns_on_confirmed(void *context, bool good)
     daemon_dns_confirmed(dns->dns, good);
 }
 
-/* --- what DNS needs --- */
+/* --- callbacks for the DNS responder --- */
 
-/* From a DNS thread. */
+/* Queues a name for the mirror to fetch. Runs on a DNS thread. */
 static void dns_want(void *context, enum dns_mirror_kind kind, struct slice name)
 {
     struct client_dns *dns = context;
 
     (void)pthread_mutex_lock(&dns->lock);
-    if (dns->wants.size < WANTS_BYTES_MAX) { /* Else who waits for it asks again, or gives up. */
+    /* If the queue is full, the DNS client retries or times out. */
+    if (dns->wants.size < WANTS_BYTES_MAX) {
         buffer_put_u8(&dns->wants, (uint8_t)kind);
         buffer_put_string(&dns->wants, name);
     }
     (void)pthread_mutex_unlock(&dns->lock);
-    (void)uv_async_send(&dns->async); /* fails on closed handles only */
+    (void)uv_async_send(&dns->async); /* fails only on a closed handle */
 }
 
 static void dns_on_wants(uv_async_t *async)
@@ -196,7 +204,7 @@ static void dns_on_wants(uv_async_t *async)
         const enum dns_mirror_kind kind = (enum dns_mirror_kind)reader_u8(&it);
         const struct slice name = reader_string(&it);
 
-        if (it.failed) { /* There was no memory for it. */
+        if (it.failed) { /* The entry was truncated for lack of memory. */
             break;
         }
         mirror_want(dns->mirror, dns_now_ms(), kind, name);
@@ -223,9 +231,10 @@ static void dns_confirm(void *context)
     dns_turn(dns);
 }
 
-/* --- what outlives the process --- */
+/* --- saving and loading the mirror --- */
 
-/* A snapshot names the cluster's servers. This one is of no cluster. */
+/* The snapshot format requires a Raft configuration, so the mirror's snapshots use this
+ * placeholder. */
 static const struct raft_configuration no_servers = {.count = 1,
                                                      .servers = {{.id = 1, .voter = true}}};
 
@@ -252,7 +261,7 @@ static void save_on_done(uv_work_t *work, int status)
     if (dns->stopped) {
         dns_release(dns);
     } else {
-        dns_turn(dns); /* It may have changed meanwhile. */
+        dns_turn(dns); /* The mirror may have changed during the save. */
     }
 }
 
@@ -270,7 +279,7 @@ static void dns_on_save_timer(uv_timer_t *timer)
     }
 }
 
-/* Loads the newest snapshot that can be read. Without one DNS begins with nothing. */
+/* Loads the newest readable snapshot. If there is none, the mirror starts empty. */
 static void dns_load(struct client_dns *dns, const char *data_dir)
 {
     struct snapshot_meta metas[SNAPSHOT_KEPT];
@@ -291,7 +300,8 @@ static void dns_load(struct client_dns *dns, const char *data_dir)
     }
 }
 
-/* The store is in memory: LMDB trusts its files, and would end the process over a damaged one. */
+/* Opens the store and the mirror. The store is kept in memory, because LMDB does not validate its
+ * files and a damaged file could crash the process. */
 static int dns_open(struct client_dns *dns, const char *data_dir, struct errmsg *err)
 {
     const struct store_options options = {.bytes_max = STORE_BYTES};
@@ -321,7 +331,7 @@ static int dns_open(struct client_dns *dns, const char *data_dir, struct errmsg 
                : mirror_new(&mirror, dns_now_ms(), &dns->mirror, err);
 }
 
-/* --- life --- */
+/* --- life cycle --- */
 
 static int dns_open_handles(struct client_dns *dns, uv_loop_t *loop, struct errmsg *err)
 {
@@ -393,7 +403,7 @@ void client_dns_refresh(struct client_dns *dns)
     }
 }
 
-/* The last to go is what a worker may still read from. */
+/* Frees `dns` once all handles are closed and no worker thread is reading the store. */
 static void dns_release(struct client_dns *dns)
 {
     if (dns->handles > 0 || dns->writer != NULL) {
@@ -422,11 +432,11 @@ void client_dns_stop(struct client_dns *dns)
     if (dns == NULL) {
         return;
     }
-    daemon_dns_stop(dns->dns); /* Its threads read the store. */
+    daemon_dns_stop(dns->dns); /* Stop the DNS threads first, because they read the store. */
     dns->dns = NULL;
     if (dns->snapshots != NULL && dns->writer == NULL && dns->mirror != NULL &&
         dns->saved != mirror_version(dns->mirror)) {
-        /* If it fails, the next start has an older one. */
+        /* If this fails, the next start loads an older snapshot. */
         (void)snapshot_write(dns->snapshots, dns->store, &no_servers, NULL, &meta, NULL);
     }
     mirror_free(dns->mirror);

@@ -1,9 +1,9 @@
 #ifndef SERVER_ROLE_CLIENT_DNS_H
 #define SERVER_ROLE_CLIENT_DNS_H
 
-/* DNS on a client agent: answered from a mirror of what was asked for (mirror.h), which its servers
- * keep up to date. The mirror lives in memory; data_dir/dns has snapshots of it for the next start.
- */
+/* DNS on a client agent. Queries are answered from a mirror (mirror.h) of the catalog entries that
+ * clients have looked up, which is kept up to date from the servers. The mirror is held in memory,
+ * and snapshots of it are saved in data_dir/dns for the next start. */
 
 #include "kv/util/errmsg.h"
 #include "server/daemon/daemon.h"
@@ -12,15 +12,17 @@
 
 struct client_dns;
 
-/* All but `out` and `err` are borrowed. `*out` stays NULL if
- * ports.dns is off. */
+/* Loads the saved mirror and starts DNS. `daemon` and `upstream` are borrowed. `*out` is left
+ * unchanged if ports.dns is off. Returns 0, or -1 with `err` set. The caller must pass `*out` to
+ * client_dns_stop, even after a failure. */
 int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct client_dns **out,
                      struct errmsg *err);
-/* As daemon_dns_reload. Accepts NULL. */
+/* Applies a new configuration, as daemon_dns_reload does. Accepts NULL. */
 void client_dns_reload(struct client_dns *dns, const struct config *config);
-/* The token of DNS may have changed: all is read again. Accepts NULL. */
+/* Fetches all mirror entries again, because the DNS token may have changed. Accepts NULL. */
 void client_dns_refresh(struct client_dns *dns);
-/* Before upstream_free. What is closed needs one more run of the loop. Accepts NULL. */
+/* Stops DNS, saves the mirror and frees `dns`. Call it before upstream_free. The event loop must
+ * run once more to close the handles. Accepts NULL. */
 void client_dns_stop(struct client_dns *dns);
 
 #endif

@@ -1,3 +1,5 @@
+/* The server role: it starts, connects and stops the components of a server. */
+
 #include "server/role/server.h"
 #include "server/role/role.h"
 
@@ -35,12 +37,12 @@ static void server_on_leader_changed(void *context)
 
 static void server_watch_nodes(struct server *server)
 {
-    /* Without memory the parts' timers look in a while. */
+    /* If memory is exhausted, the components' periodic checks still notice the changes. */
     (void)watch_add_prefix(server->watches, &server->nodes_watch, STORE_TOPIC_NODE, SLICE_EMPTY);
 }
 
-/* A node has changed, or the whole state was replaced by a backup: who is there, and what they run,
- * is compared at once. */
+/* Called when a node has changed or a restore has replaced the state. Compares the catalog with the
+ * gossip members and with the local services without waiting for the periodic checks. */
 static void server_on_nodes_changed(struct watch *watch)
 {
     struct server *server = (struct server *)((char *)watch - offsetof(struct server, nodes_watch));
@@ -96,7 +98,7 @@ static int server_open_replica(struct server *server, struct errmsg *err)
     return rc;
 }
 
-/* --- what the host asks for --- */
+/* --- daemon_role callbacks --- */
 
 static int server_start_http(struct server *server, struct errmsg *err)
 {
@@ -155,8 +157,8 @@ static int server_start(void *context, struct errmsg *err)
     return 0;
 }
 
-/* In the order that lets each part still talk to those that it needs: the agent to the replica, the
- * replica's last refusals to the requests of the HTTP server. */
+/* Stops each component before the ones that it needs. The agent stops before the replica. The
+ * replica stops before the HTTP server, which still has to deliver the replica's final errors. */
 static void server_stop(void *context)
 {
     struct server *server = context;
@@ -187,7 +189,7 @@ static void server_stop(void *context)
     }
 }
 
-/* Another server leads now, or nobody can. */
+/* Called when the leadership transfer has finished, failed or was unnecessary. */
 static void server_on_handed_over(void *context)
 {
     struct server *server = context;
@@ -195,7 +197,8 @@ static void server_on_handed_over(void *context)
     daemon_drain(&server->daemon);
 }
 
-/* This server has no place in the cluster any more; if it still leads, nobody else could. */
+/* Called when this server has left the cluster. It may still be the leader if its removal
+ * failed. */
 static void server_on_left(void *context)
 {
     struct server *server = context;
@@ -230,7 +233,7 @@ static void server_on_credentials(void *context, bool redial)
 {
     struct server *server = context;
 
-    (void)redial; /* The other servers end what they no longer accept. */
+    (void)redial; /* The other servers close the connections that they no longer accept. */
     server_acl_refresh(&server->acl);
 }
 

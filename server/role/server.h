@@ -1,7 +1,7 @@
 #ifndef SERVER_ROLE_SERVER_H
 #define SERVER_ROLE_SERVER_H
 
-/* The composition of a server: its parts, and their life cycle. */
+/* The components of a running server, shared by the source files of the server role. */
 
 #include <stdbool.h>
 
@@ -18,27 +18,28 @@
 
 struct server {
     struct daemon daemon;
-    struct store *store; /* the replica's */
+    struct store *store; /* owned by the replica */
     struct watch_table *watches;
     struct replica *replica;
     struct reconcile reconcile;
-    struct watch nodes_watch; /* of the catalog's nodes */
+    struct watch nodes_watch; /* watches the nodes in the catalog */
     struct server_dns dns;
     struct server_acl acl;
     struct server_agent agent;
-    uint64_t leaderless_ms;     /* for how long it has known no leader */
-    uint64_t leaderless_log_ms; /* at which of that the log says so next */
-    bool leads;                 /* it did when leadership last changed */
+    uint64_t leaderless_ms;     /* how long this server has been without a leader */
+    uint64_t leaderless_log_ms; /* determines the value of leaderless_ms at the next log message */
+    bool leads;                 /* this server was the leader after the last leadership change */
     struct rpc rpc;
-    bool was_led; /* since the start */
+    bool was_led; /* this server has known a leader at some time since startup */
     struct {
-        bool counted; /* since the members have changed */
+        bool counted; /* the fields below are up to date with the member list */
         bool any;
-        uint64_t gone_ms; /* when the last one left; UINT64_MAX: one has not */
-    } consul_servers;     /* Consul's own servers among the members */
+        uint64_t gone_ms; /* when the last Consul server left; UINT64_MAX if one has not left */
+    } consul_servers;     /* the Consul servers among the gossip members */
 };
 
-/* Serves Consul's agents from now on, through the HTTP server. */
+/* Starts to accept RPCs from Consul agents on the server port, and passes them to the HTTP server.
+ * The replica and the HTTP server must be running. Cannot fail. */
 void server_rpc_start(struct server *server);
 
 #endif

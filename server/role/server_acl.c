@@ -1,3 +1,5 @@
+/* Initializes ACLs, removes expired tokens and maintains the DNS permissions on a server. */
+
 #include "server/role/server_acl.h"
 
 #include <assert.h>
@@ -8,7 +10,7 @@
 
 enum {
     ACL_REAP_MS = 60 * 1000,
-    ACL_REAP_MAX = 512, /* expired tokens that the leader removes in a minute */
+    ACL_REAP_MAX = 512, /* most expired tokens that the leader removes per minute */
 };
 
 struct rights *server_acl_resolve(const struct config *config, struct store_txn *txn,
@@ -16,7 +18,7 @@ struct rights *server_acl_resolve(const struct config *config, struct store_txn 
 {
     struct rights *rights = NULL;
 
-    if (config->acl.enabled) { /* A token that cannot be read is unknown. */
+    if (config->acl.enabled) { /* A token that cannot be read is treated as unknown. */
         (void)acl_resolve(txn, secret, config->datacenter, config->acl.allow, wall_now_ms(),
                           &rights);
     }
@@ -30,7 +32,7 @@ void server_acl_refresh(struct server_acl *acl)
     struct store_txn txn;
     struct caller caller;
 
-    acl->dns_due_ms = 1; /* After a failure the next turn tries again. */
+    acl->dns_due_ms = 1; /* If we fail below, this past time makes server_acl_turn retry. */
     if (acl->daemon == NULL || store_read_begin(replica_store(acl->replica), &txn) != STORE_OK) {
         return;
     }
@@ -38,7 +40,8 @@ void server_acl_refresh(struct server_acl *acl)
     struct rights *rights =
         server_acl_resolve(config, &txn, acl_secret_for(&config->acl, ACL_USE_DNS), &caller);
 
-    /* A backup of a cluster without ACLs may have been restored. */
+    /* Initialize again if the built-in policy is missing, as it is after restoring a snapshot from
+     * a cluster without ACLs. */
     acl->initialized =
         acl->initialized &&
         acl_get(&txn, ACL_POLICY, SLICE_LITERAL(ACL_MANAGEMENT_ID), &builtin) == STORE_OK;
@@ -60,12 +63,13 @@ static void acl_on_change(struct watch *watch)
     static_assert(offsetof(struct server_acl, watch) == 0, "the cast above");
     acl->watched = false;
     server_acl_refresh(acl);
-    agent_catalog_changed(acl->daemon->agent); /* What was blocked may pass now. */
+    agent_catalog_changed(acl->daemon->agent); /* Registrations that were denied may succeed now. */
 }
 
 /* --- the leader --- */
 
-/* Without memory the encoding is cut short: the replica refuses it. */
+/* Proposes an ACL command. If memory runs out, the encoding is truncated and the replica rejects
+ * it. */
 static void acl_propose(struct server_acl *acl, enum acl_verb verb, const struct acl_record *record,
                         replica_propose_done done)
 {
@@ -84,7 +88,8 @@ static void acl_on_initialized(void *context, enum replica_error error,
     (void)result;
     acl->initializing = false;
     acl->initialized = error == REPLICA_OK;
-    if (acl->initialized) { /* Not before: a failure is tried again and again. */
+    /* Log only on success, because a failed attempt is retried repeatedly. */
+    if (acl->initialized) {
         log_write(LOG_INFO, "agent.server", "initializing acls");
     }
     if (acl->initialized && acl->daemon != NULL &&
@@ -110,7 +115,7 @@ static void acl_initialize(struct server_acl *acl)
     acl_propose(acl, ACL_INITIALIZE, &token, acl_on_initialized);
 }
 
-/* What is still there is found again. */
+/* Ignores errors, because the next pass finds any token that is still there. */
 static void acl_on_reaped(void *context, enum replica_error error,
                           const struct command_result *result)
 {
@@ -147,7 +152,7 @@ void server_acl_turn(struct server_acl *acl)
                store_read_begin(replica_store(acl->replica), &txn) == STORE_OK) {
         acl->reap_due_ms = uv_now(acl->daemon->loop) + ACL_REAP_MS;
         acl->reaped = 0;
-        (void)acl_visit(&txn, ACL_TOKEN, acl_reap, acl); /* The next round tries again. */
+        (void)acl_visit(&txn, ACL_TOKEN, acl_reap, acl); /* On failure, the next pass retries. */
         store_read_end(&txn);
     }
 }

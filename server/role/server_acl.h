@@ -1,37 +1,42 @@
 #ifndef SERVER_ROLE_SERVER_ACL_H
 #define SERVER_ROLE_SERVER_ACL_H
 
-/* What a server does about ACLs by itself. It gives DNS the rights of its token. As the leader it
- * creates what is built in and the configuration's management token, and removes expired tokens. */
+/* A server's background work for ACLs. Every server keeps the DNS responder's permissions in step
+ * with the DNS token. The leader also creates the built-in ACL records and the configured
+ * management token, and removes expired tokens. */
 
 #include "kv/watch.h"
 #include "server/daemon/daemon.h"
 
-/* Zeroed memory is one that has not started: all functions accept it. */
+/* A zeroed struct means that the module has not started. All functions accept that state. */
 struct server_acl {
-    struct watch watch; /* of tokens, policies and roles */
+    struct watch watch; /* watches tokens, policies and roles */
     struct daemon *daemon;
     struct replica *replica;
     struct watch_table *watches;
-    struct dns_server *dns; /* NULL: off */
-    uint64_t dns_due_ms;    /* since 1970: when its token expires; 0: never */
-    uint64_t reap_due_ms;   /* by uv_now */
-    unsigned reaped;        /* in this round */
+    struct dns_server *dns; /* NULL if DNS is off */
+    uint64_t dns_due_ms;    /* Unix time at which to refresh the DNS permissions; 0 for never */
+    uint64_t reap_due_ms;   /* when to look for expired tokens next (uv_now) */
+    unsigned reaped;        /* expired tokens found in the current pass */
     bool watched, initializing;
-    bool initialized; /* since this server became the leader */
+    bool initialized; /* the built-in records were created since this server became the leader */
 };
 
-/* No effect with ACLs off. All is borrowed; `acl` must not move until the replica has stopped. */
+/* Starts the background work, or does nothing if ACLs are disabled. `dns` may be NULL. All
+ * arguments are borrowed, and `acl` must not move until the replica has stopped. */
 void server_acl_start(struct server_acl *acl, struct daemon *daemon, struct replica *replica,
                       struct watch_table *watches, struct dns_server *dns);
-/* Does what is due: called several times a second, and when leadership changes. */
+/* Does the work that is due. Call it several times a second and whenever leadership changes. */
 void server_acl_turn(struct server_acl *acl);
-/* The token of DNS, or what it may, has changed. */
+/* Recomputes the DNS permissions after the DNS token or its policies have changed. If that fails,
+ * server_acl_turn retries. */
 void server_acl_refresh(struct server_acl *acl);
+/* Stops the background work and removes the watch. */
 void server_acl_stop(struct server_acl *acl);
 
-/* Makes `out` the caller who has this secret, by the state in `txn`. Returns its rights, which are
- * the caller's to free(); NULL if it has none. */
+/* Looks up the token with this secret in `txn` and fills `*out` with the corresponding caller.
+ * Returns the permissions that `*out` points to, which must be released with free(). Returns NULL
+ * if ACLs are disabled or the token is unknown. */
 struct rights *server_acl_resolve(const struct config *config, struct store_txn *txn,
                                   struct slice secret, struct caller *out);
 

@@ -1,3 +1,5 @@
+/* Implements the catalog reads and writes of a server's own agent, including their ACL checks. */
+
 #include "server/role/server_agent.h"
 
 #include <stdlib.h>
@@ -6,7 +8,7 @@
 #include "server/role/server_acl.h"
 #include "server/state/authorize.h"
 
-/* One question, while the replica makes sure that the store may answer it. */
+/* A read of one node's catalog records that waits for the store to be recent enough. */
 struct server_agent_fetch {
     const struct server_agent *way;
     char token[ACL_SECRET_BYTES_MAX + 1];
@@ -114,7 +116,8 @@ static void server_agent_fetch(void *context, struct slice node, bool stale,
         return;
     }
     fetch->way = way;
-    (void)slice_copy_text(reader->token, fetch->token, sizeof(fetch->token)); /* It fits. */
+    /* Every valid secret fits. */
+    (void)slice_copy_text(reader->token, fetch->token, sizeof(fetch->token));
     fetch->reader = *reader;
     buffer_append_slice(&fetch->node, node);
     if (fetch->node.failed) {
@@ -125,7 +128,8 @@ static void server_agent_fetch(void *context, struct slice node, bool stale,
                  server_agent_on_read, fetch);
 }
 
-/* A refusal on its way: closing a handle calls back in a later turn of the loop. */
+/* A denied write whose callback is pending. The callback must not run inside the caller, so it is
+ * deferred by closing a libuv handle. */
 struct server_agent_denial {
     uv_idle_t handle;
     struct command_result result;
@@ -159,7 +163,8 @@ static void server_agent_send(const struct server_agent *way, struct slice token
     struct server_agent_denial *denial =
         rc == CALLER_EDENIED || rc == CALLER_EMISSING ? malloc(sizeof(*denial)) : NULL;
 
-    if (denial == NULL) { /* An empty command fails, and the agent tries again. */
+    /* After an error, propose an empty command. It fails, and the agent retries. */
+    if (denial == NULL) {
         const struct journal_entry evidence = {.text[JOURNAL_AGENT] =
                                                    slice_from_text(way->config->node_name)};
 
@@ -167,12 +172,12 @@ static void server_agent_send(const struct server_agent *way, struct slice token
         return;
     }
     *denial = (struct server_agent_denial){.result = result, .done = done, .context = context};
-    (void)uv_idle_init(way->loop, &denial->handle); /* Never fails. */
+    (void)uv_idle_init(way->loop, &denial->handle); /* Cannot fail. */
     denial->handle.data = denial;
     uv_close((uv_handle_t *)&denial->handle, server_agent_on_denied);
 }
 
-/* Without memory the encoding is cut short: the replica refuses it. */
+/* If memory runs out, the encoding is truncated and the replica rejects it. */
 static void server_agent_register(void *owner, struct slice token,
                                   const struct catalog_registration *registration,
                                   agent_catalog_done done, void *context)

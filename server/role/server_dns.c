@@ -1,18 +1,21 @@
+/* Tells a server's DNS responder how current the replica's store is. */
+
 #include "server/role/server_dns.h"
 
 #include <uv.h>
 
-enum { FRESH_MS = 100 /* between updates of the store's age in the responder */ };
+enum { FRESH_MS = 100 /* how often the responder is told the store's age */ };
 
 static void dns_tick(void *context, struct dns_server *responder)
 {
     const struct server_dns *dns = context;
-    const uint64_t now_ms = uv_hrtime() / 1000000; /* the monotonic clock, as DNS reads it */
+    const uint64_t now_ms = uv_hrtime() / 1000000; /* the responder uses the same clock */
     struct replica_freshness freshness;
 
     dns_server_set_absent(responder, !replica_has_state(dns->replica));
     replica_freshness(dns->replica, &freshness);
-    /* Without a leader the time since the last one counts; 0 means that there never was one. */
+    /* Without a leader, the age is the time since the last contact with one. If there never was any
+     * contact, last_contact_ms is 0 and the age stays unknown. */
     if (freshness.known_leader || freshness.last_contact_ms > 0) {
         dns_server_set_fresh(responder, now_ms - freshness.last_contact_ms);
     }
@@ -23,7 +26,7 @@ static void dns_on_read(void *context, enum replica_error error,
 {
     struct server_dns *dns = context;
 
-    (void)freshness; /* A default read that succeeds shows the leader's state. */
+    (void)freshness; /* After a successful default read, the store is up to date. */
     dns->reading = false;
     daemon_dns_confirmed(dns->dns, error == REPLICA_OK);
 }

@@ -1,22 +1,25 @@
 #ifndef SERVER_ROLE_SERVER_DNS_H
 #define SERVER_ROLE_SERVER_DNS_H
 
-/* DNS from the replica's own store: how old that is, and how it is brought up to date. */
+/* DNS on a server, which answers from the replica's store. This module tells the responder how
+ * stale the store is, and confirms with the leader that it is current when the responder asks. */
 
 #include "server/daemon/daemon_dns.h"
 #include "server/replica/replica.h"
 
 struct server_dns {
-    struct daemon_dns *dns; /* NULL: off */
+    struct daemon_dns *dns; /* NULL if DNS is off */
     struct replica *replica;
-    struct replica_read read; /* the confirmation under way */
+    struct replica_read read; /* the read that confirms that the store is current */
     bool reading;
 };
 
-/* `out` must not move until server_dns_stop, which is called after a failure, too. */
+/* Starts DNS unless ports.dns is off. `daemon` and `replica` are borrowed. Returns 0, or -1 with
+ * `err` set. `out` must be zeroed and must not move until server_dns_stop, which must be called
+ * even after a failure. */
 int server_dns_start(struct daemon *daemon, struct replica *replica, struct server_dns *out,
                      struct errmsg *err);
-/* No effect on what did not start. */
+/* Cancels any pending read and stops DNS. Does nothing if DNS was not started. */
 void server_dns_stop(struct server_dns *dns);
 
 #endif

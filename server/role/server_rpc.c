@@ -1,9 +1,10 @@
-/* Consul's own agents at the server port, and when they are served.
+/* Decides when to serve RPCs from Consul agents on the server port.
  *
- * Such an agent asks any server that gossip shows it. Were ours to answer beside Consul's, there
- * would be two stores, and two holders of each lock. So ours keep still as long as they know of one
- * of Consul's, even a dead one: until its state is here, and `force-leave -prune` has made all
- * forget it (docs/how-to/migration.md). */
+ * A Consul agent sends requests to any server that it finds through gossip. If Proconsul servers
+ * responded alongside Consul servers, there would be two stores, and each lock could have two
+ * holders. A Proconsul server therefore refuses these requests while any Consul server is a member,
+ * even a dead one. That ends when the state has been migrated and `force-leave -prune` has removed
+ * the Consul servers (docs/how-to/migration.md). */
 
 #include "server/base/duration.h"
 #include "server/net/port.h"
@@ -11,9 +12,12 @@
 #include "server/state/restore.h"
 
 enum {
-    RPC_HANDOVER_MS =
-        30 * 1000, /* after Consul's last server has left, a copy of its state is good for DNS */
-    RPC_LEADERLESS_MS = 3000, /* longer than an election: another server may know a leader */
+    /* For this long after the last Consul server has left, an imported copy of its state may serve
+     * stale reads, such as those for DNS. */
+    RPC_HANDOVER_MS = 30 * 1000,
+    /* After this long without a leader, which is more than an election takes, only stale reads are
+     * served. The agent may find another server that knows a leader. */
+    RPC_LEADERLESS_MS = 3000,
 };
 
 static void rpc_count_consul_servers(struct server *server)
@@ -57,7 +61,7 @@ static bool rpc_has_fresh_copy(const struct server *server)
     if (server->consul_servers.gone_ms <= now_ms &&
         duration_since_ms(server->consul_servers.gone_ms, now_ms) < RPC_HANDOVER_MS &&
         store_read_begin(server->store, &txn) == STORE_OK) {
-        (void)restore_index_offset(&txn, &offset); /* It stays 0 then. */
+        (void)restore_index_offset(&txn, &offset); /* On failure, offset stays 0. */
         store_read_end(&txn);
     }
     return offset > 0;
@@ -81,7 +85,7 @@ static enum rpc_service rpc_service(void *context)
     if (freshness.known_leader) {
         return RPC_SERVES_ALL;
     }
-    /* As in Consul, a server that has never heard of a leader does not show its state, which may be
+    /* As in Consul, a server that has never known a leader does not serve its state, which may be
      * empty. */
     return !server->was_led                             ? RPC_SERVES_STATUS
            : server->leaderless_ms >= RPC_LEADERLESS_MS ? RPC_SERVES_STALE

@@ -473,6 +473,8 @@ int catalog_remove_node(struct catalog_change *change, struct slice node)
     }
     const bool has_id = catalog_key_begin(&id_key, found.id);
     assert(change->lost_count == 0); /* Removing a node is always the first step of a change. */
+    /* End the sessions first, so that their cause is the removal of the node rather than of a
+     * check. */
     rc = catalog_change_end_sessions(change, node, false);
     if (rc == 0) {
         rc = catalog_strip_node(change, node, SLICE_EMPTY);

@@ -550,7 +550,7 @@ static int worker_init(struct dns_worker *worker, const struct dns_options *opti
     if (worker->resolver == NULL || (server->mirror.find != NULL && worker->waiters == NULL) ||
         worker->resolver->cache == NULL || worker->batch == NULL || worker->tcp_out == NULL ||
         worker->forwarder == NULL || worker->confirmer == NULL || worker->zone == NULL) {
-        return errmsg_set(err, DNS_ENOMEM, "no memory for a DNS thread");
+        return errmsg_set(err, DNS_ENOMEM, "failed to set up a DNS thread: out of memory");
     }
     dns_udp_prepare(worker->batch);
     worker->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
@@ -560,16 +560,17 @@ static int worker_init(struct dns_worker *worker, const struct dns_options *opti
     worker->spare_fd = dns_spare_open(worker);
     if (worker->epoll_fd < 0 || worker->notice.fd < 0 || worker->spare_fd < 0 ||
         worker_watch(worker, &worker->wake) != 0 || worker_watch(worker, &worker->notice) != 0) {
-        return errmsg_set_errno(err, DNS_EIO, "set up a DNS thread");
+        return errmsg_set_errno(err, DNS_EIO, "failed to set up a DNS thread");
     }
     for (size_t i = 0; i < options->address_count; i++) {
         if (worker_open_pair(worker, options, i) != 0) {
-            return errmsg_set_errno(err, DNS_EIO, "listen for DNS on %s, port %u",
+            return errmsg_set_errno(err, DNS_EIO, "failed to listen for DNS on %s, port %u",
                                     options->addresses[i], (unsigned)server->port);
         }
         worker->socket_count++;
         if (worker_watch(worker, &worker->listeners[i]) != 0) {
-            return errmsg_set_errno(err, DNS_EIO, "wait for DNS on %s", options->addresses[i]);
+            return errmsg_set_errno(err, DNS_EIO, "failed to poll the DNS listener on %s",
+                                    options->addresses[i]);
         }
     }
     dns_forward_prepare(worker);
@@ -584,7 +585,7 @@ static int server_start_threads(struct dns_server *server, struct errmsg *err)
 
         if (rc != 0) {
             errno = rc;
-            return errmsg_set_errno(err, DNS_EIO, "start a DNS thread");
+            return errmsg_set_errno(err, DNS_EIO, "failed to start a DNS thread");
         }
         worker->started = true;
     }
@@ -600,7 +601,7 @@ int dns_server_start(const struct dns_options *options, struct dns_server **out,
     assert(options->address_count <= DNS_ADDRESSES_MAX);
     assert(options->threads <= DNS_THREADS_MAX);
     if (server == NULL) {
-        return errmsg_set(err, DNS_ENOMEM, "no memory for the DNS server");
+        return errmsg_set(err, DNS_ENOMEM, "failed to set up the DNS server: out of memory");
     }
     rc = ares_library_init(ARES_LIB_INIT_ALL); /* It only counts, not for several threads. */
     assert(rc == ARES_SUCCESS);
@@ -619,20 +620,21 @@ int dns_server_start(const struct dns_options *options, struct dns_server **out,
     server->wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     server->config = dns_zone_new(options->config);
     if (server->wake_fd < 0) {
-        rc = errmsg_set_errno(err, DNS_EIO, "set up the DNS server");
+        rc = errmsg_set_errno(err, DNS_EIO, "failed to set up the DNS server");
     } else if (server->config == NULL) {
         const struct dns_config *config = options->config;
 
-        rc = errmsg_set(err, DNS_ECONFIG,
-                        "domain \"%s\", alt_domain \"%s\" or datacenter \"%s\" is no name for DNS",
-                        config->domain, config->alt_domain == NULL ? "" : config->alt_domain,
-                        config->datacenter);
+        rc = errmsg_set(
+            err, DNS_ECONFIG,
+            "domain \"%s\", alt_domain \"%s\" or datacenter \"%s\" is not a valid DNS name",
+            config->domain, config->alt_domain == NULL ? "" : config->alt_domain,
+            config->datacenter);
     }
     const unsigned threads = options->threads == 0 ? 1 : options->threads;
 
     server->workers = rc == 0 ? calloc(threads, sizeof(*server->workers)) : NULL;
     if (rc == 0 && server->workers == NULL) {
-        rc = errmsg_set(err, DNS_ENOMEM, "no memory for the DNS threads");
+        rc = errmsg_set(err, DNS_ENOMEM, "failed to set up the DNS threads: out of memory");
     }
     for (unsigned i = 0; i < threads && rc == 0; i++) {
         assert(server->workers != NULL);

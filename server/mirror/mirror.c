@@ -180,10 +180,11 @@ static bool entry_take(struct mirror *mirror, struct mirror_entry *entry, uint64
                                     records, &entry->known, &told, &err);
 
     if (rc != 0) {
-        log_write(LOG_WARN, "agent.dns",
-                  "cannot take over what a server told: name=%.*s error=\"%s\"",
-                  (int)entry->name_size, entry->name,
-                  err.text[0] != '\0' ? err.text : store_strerror(rc));
+        log_write(
+            LOG_WARN, "agent.dns",
+            "failed to update the DNS mirror from a server's response: name=%.*s error=\"%s\"",
+            (int)entry->name_size, entry->name,
+            err.text[0] != '\0' ? err.text : store_strerror(rc));
     }
     entry->exists = told.exists;
     *news = told.news || entry->index == 0;
@@ -452,7 +453,7 @@ int mirror_new(const struct mirror_options *options, uint64_t now_ms, struct mir
 
     if (rc != 0) {
         free(mirror);
-        return errmsg_set(err, rc, "read what DNS remembers: %s", store_strerror(rc));
+        return errmsg_set(err, rc, "failed to read the saved DNS mirror: %s", store_strerror(rc));
     }
     *out = mirror;
     return 0;

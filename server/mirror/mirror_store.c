@@ -263,7 +263,8 @@ static int answer_begin(struct answer *answer, struct store *store)
     uint64_t term, applied;
 
     if (!answer_valid(answer)) {
-        return errmsg_set(answer->err, MIRROR_EINVAL, "the answer is no list of registrations");
+        return errmsg_set(answer->err, MIRROR_EINVAL,
+                          "the response is not a valid list of registrations");
     }
     answer_list(answer); /* counts */
     answer->places.list = calloc(answer->places.count + 1, sizeof(struct place));
@@ -470,7 +471,8 @@ static int answer_register(struct answer *answer, struct catalog_registration *r
                           (struct session_stamp){.term = 1, .now_ms = 1}, registration,
                           &answer->ended, &err);
     if (rc == CATALOG_EINVAL) {
-        return errmsg_set(answer->err, MIRROR_EINVAL, "a record is refused: %s", err.text);
+        return errmsg_set(answer->err, MIRROR_EINVAL, "the response contains an invalid record: %s",
+                          err.text);
     }
     return rc != 0 || newer ? rc
                             : store_index_set(&answer->txn, node_key(key, registration->node.name),

@@ -4,9 +4,9 @@
 /* The replica's connections to the other servers: a listener on the server port, and one outgoing
  * link to each server.
  *
- * A server sends all frames for a peer, including responses, in order on its own outgoing link. The
- * leader's response to a proposal therefore arrives before the message that the entries are committed.
- * Frames can be lost when a connection breaks. */
+ * A server sends all frames for a peer, including responses, in order on its own outgoing link. A
+ * follower therefore gets the leader's response to a proposal before it learns that the entries are
+ * committed. Frames can be lost when a connection breaks. */
 
 #include <stdbool.h>
 #include <stdint.h>

@@ -25,8 +25,10 @@
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
-/* Longest path of peers.json, and the largest size of that file. */
-enum { RECOVER_PATH_BYTES_MAX = 4096, RECOVER_FILE_BYTES_MAX = 64 * 1024 };
+enum {
+    RECOVER_PATH_BYTES_MAX = 4096,     /* longest path of peers.json */
+    RECOVER_FILE_BYTES_MAX = 64 * 1024 /* largest size of peers.json */
+};
 
 static const raft_term RECOVER_TERM_STEP = 1 << 20;
 

@@ -1,9 +1,9 @@
 #ifndef DNS_DNS_H
 #define DNS_DNS_H
 
-/* The DNS responder: UDP and TCP in threads of its own, answering from the local store with
- * Consul's rules (conformance NOTES-dns-cli, sections 3 to 7). Each thread owns its sockets and its
- * read transaction; answering a query allocates nothing. */
+/* The DNS server. It serves UDP and TCP in its own threads, and answers from the local store
+ * according to Consul's rules (conformance NOTES-dns-cli, sections 3 to 7). Each thread has its own
+ * sockets and read transaction. Answering a query does not allocate memory. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -14,103 +14,108 @@
 #include "kv/util/errmsg.h"
 
 enum {
+    /* Maximum number of entries in dns_config.service_ttl. */
     DNS_SERVICE_TTLS_MAX = 64,
+    /* Maximum number of addresses on which the DNS server listens. */
     DNS_ADDRESSES_MAX = 8,
+    /* Maximum number of recursors. */
     DNS_RECURSORS_MAX = 8,
+    /* Maximum number of DNS threads. */
     DNS_THREADS_MAX = 64
 };
 
 struct dns_service_ttl {
-    const char *name; /* exact, or a prefix when it ends in '*' */
+    const char *name; /* A service name, or a prefix followed by '*'. */
     uint32_t ttl_s;
 };
 
-/* Consul's dns_config and what else names depend on. Strings are borrowed and must outlive the
- * copy's use. */
+/* Consul's dns_config, plus the other settings that responses depend on. The strings are
+ * borrowed. */
 struct dns_config {
-    const char *domain;     /* "consul", lower case, no final dot; "": the root */
-    const char *alt_domain; /* NULL or "": none */
+    /* Lower case, without a final dot, such as "consul". Empty means the root. */
+    const char *domain;
+    const char *alt_domain; /* NULL or empty if there is none. */
     const char *datacenter;
     uint32_t node_ttl_s;
     struct dns_service_ttl service_ttls[DNS_SERVICE_TTLS_MAX];
     size_t service_ttl_count;
-    uint32_t udp_answer_limit; /* 3 */
-    uint32_t a_record_limit;   /* 0: none */
+    uint32_t udp_answer_limit; /* Default: 3. */
+    uint32_t a_record_limit;   /* 0 means no limit. */
     bool enable_truncate;
     bool only_passing;
     bool disable_compression;
-    bool node_meta_txt; /* enable_additional_node_meta_txt, true */
+    bool node_meta_txt; /* enable_additional_node_meta_txt; default: true. */
     struct {
-        uint32_t refresh_s; /* 3600 */
-        uint32_t retry_s;   /* 600 */
-        uint32_t expire_s;  /* 86400 */
-        uint32_t min_ttl_s; /* 0 */
+        uint32_t refresh_s; /* Default: 3600. */
+        uint32_t retry_s;   /* Default: 600. */
+        uint32_t expire_s;  /* Default: 86400. */
+        uint32_t min_ttl_s; /* Default: 0. */
     } soa;
-    /* "ip", "ip:port", "[ip6]:port"; others are as if not there. */
+    /* Each is "ip", "ip:port" or "[ip6]:port". Entries in any other form are ignored. */
     const char *recursors[DNS_RECURSORS_MAX];
     size_t recursor_count;
-    uint32_t recursor_timeout_ms; /* 2000; for each recursor */
-    bool recursor_random;         /* begin with any of them, not always with the first */
-    bool advertise_ra;            /* RA in answers of ours also without recursors */
-    bool confirm_always;          /* allow_stale false: see dns_options.confirm */
-    bool stale_bounded;           /* by max_stale_ms: older, the store is confirmed first */
+    uint32_t recursor_timeout_ms; /* Per recursor; default: 2000. */
+    bool recursor_random;         /* Start with a random recursor instead of the first. */
+    bool advertise_ra;            /* Set the RA flag even if there are no recursors. */
+    bool confirm_always;          /* allow_stale is false; see dns_options.confirm. */
+    bool stale_bounded;           /* Confirm the store first if it is older than max_stale_ms. */
     uint64_t max_stale_ms;
-    /* Only what `rights` let be read is there. They are bytes for rights_new; without any, nobody
-     * knows the token of DNS, and all that needs the catalog is a SERVFAIL, as in Consul. */
+    /* If true, responses include only what `rights` (encoded for rights_new) allows reading. Empty
+     * `rights` mean that the DNS token is unknown. As in Consul, every query that needs the catalog
+     * then gets SERVFAIL. */
     bool restricted;
     struct slice rights;
 };
 
-/* --- a store that holds only what was asked for --- */
+/* --- mirrors: stores that hold only the names that were queried --- */
 
-/* What the catalog is asked for by name. */
+/* The kinds of mirror entry. */
 enum dns_mirror_kind {
     DNS_MIRROR_SERVICE,
-    DNS_MIRROR_NODE,    /* by its name, or by what its id begins with */
-    DNS_MIRROR_ADDRESS, /* an IP, as inet_ntop writes it: what is called so. All are kept, or none
-                         */
+    DNS_MIRROR_NODE, /* Looked up by name or ID prefix. */
+    /* Reverse lookup of an IP in inet_ntop format. All addresses are mirrored together. */
+    DNS_MIRROR_ADDRESS,
     DNS_MIRROR_KINDS
 };
 
-/* What a mirror knows of a subject beyond its records. */
+/* The result of looking up a mirror entry. */
 struct dns_mirrored {
-    struct slice name; /* NODE, ADDRESS: of the node or service; empty: there is none */
-    bool of_service;   /* ADDRESS: the name is a service's */
+    struct slice name; /* For NODE and ADDRESS: the matching node or service, or empty if none. */
+    bool of_service;   /* For ADDRESS: `name` is a service rather than a node. */
 };
 
-/* Makes the store a mirror: of the catalog it has what was asked for, and gets what is. Both are
- * called from the server's threads and must not wait. Names are in lower case. */
+/* Callbacks for a store that is a mirror, which fetches parts of the catalog on demand. They are
+ * called from the DNS threads and must not block. Names are in lower case. */
 struct dns_mirror {
     void *context;
-    /* Whether the store, as `txn` sees it, has all that there is of the subject, be it nothing.
-     * `out` is filled on success, borrowed from the transaction. */
+    /* Returns true if the store has the entry, even if the entry says that the name does not exist.
+     * It then fills in `out`, which borrows from `txn`. */
     bool (*find)(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
                  struct dns_mirrored *out);
-    /* Somebody waits for the subject. Once the store has it, from any thread, dns_server_mirrored.
-     * `name` is borrowed. */
+    /* Asks for an entry that a query is waiting for. Once the store has it, call
+     * dns_server_mirrored from any thread. `name` is borrowed. */
     void (*want)(void *context, enum dns_mirror_kind kind, struct slice name);
-    uint64_t wait_ms; /* after that the answer is SERVFAIL */
+    uint64_t wait_ms; /* How long a query waits for an entry before it gets SERVFAIL. */
 };
 
 struct dns_options {
     struct store *store;
-    const struct dns_config *config;          /* copied, strings too */
-    const char *addresses[DNS_ADDRESSES_MAX]; /* IP texts to listen on */
+    const struct dns_config *config;          /* Copied, including its strings. */
+    const char *addresses[DNS_ADDRESSES_MAX]; /* IP addresses to listen on. */
     size_t address_count;
-    uint16_t port;    /* 0: any free one, see dns_server_port */
-    unsigned threads; /* 0: 1; at most DNS_THREADS_MAX */
-    uint64_t seed;    /* of the shuffle's generator */
-    /* Asks that the store be brought up to date with the cluster; called from the server's threads,
-     * must not wait. Later, from any thread, dns_server_confirm. NULL: nobody can, so what needs it
-     * is SERVFAIL. */
+    uint16_t port;    /* 0 selects a free port; see dns_server_port. */
+    unsigned threads; /* At most DNS_THREADS_MAX; 0 means 1. */
+    uint64_t seed;    /* Seed for shuffling the records. */
+    /* Asks for the store to be confirmed, that is, brought up to date with the cluster. It is
+     * called from the DNS threads and must not block. Report the outcome later with
+     * dns_server_confirm. If it is NULL, queries that need a confirmation get SERVFAIL. */
     void (*confirm)(void *context);
     void *context;
-    const struct dns_mirror *mirror; /* copied; NULL: the store has the whole catalog */
-    uint64_t tcp_idle_ms;            /* 0: DNS_TCP_IDLE_MS */
-    bool absent;                     /* see dns_server_set_absent */
-    /* A socket for this address that somebody else has bound, the server's to close; -1: there is
-     * none, and the server binds its own. NULL: there never is. `type`: SOCK_DGRAM or SOCK_STREAM.
-     */
+    const struct dns_mirror *mirror; /* Copied. NULL if the store has the whole catalog. */
+    uint64_t tcp_idle_ms;            /* 0 means DNS_TCP_IDLE_MS. */
+    bool absent;                     /* See dns_server_set_absent. */
+    /* Optional. Returns an inherited socket that is already bound to `address`, which the server
+     * then owns, or -1 if the server should bind its own. `type` is SOCK_DGRAM or SOCK_STREAM. */
     int (*take_socket)(int type, const struct sockaddr *address);
 };
 
@@ -118,48 +123,55 @@ struct dns_server;
 
 enum dns_error {
     DNS_ENOMEM = -501,
-    DNS_EIO = -502,     /* a socket or thread cannot be had; the errmsg tells which */
-    DNS_ECONFIG = -503, /* a domain or the datacenter is no name, or the domain is too long */
+    DNS_EIO = -502,     /* A socket or thread could not be created; see the errmsg. */
+    DNS_ECONFIG = -503, /* A domain or the datacenter is not a valid DNS name, or is too long. */
 };
 
-/* Binds and starts its threads. On failure `err` names the address. The store must outlive the
- * server; it is only read, from the server's own threads. */
+/* Binds the sockets and starts the threads. The caller frees `*out` with dns_server_stop. The
+ * store, which the threads only read, must outlive the server. Returns 0, or a dns_error with the
+ * reason in `err`. */
 int dns_server_start(const struct dns_options *options, struct dns_server **out,
                      struct errmsg *err);
-/* The port that it listens on, the same for all addresses, UDP and TCP. */
+/* Returns the port that the server listens on, which is the same for all addresses and for UDP and
+ * TCP. */
 uint16_t dns_server_port(const struct dns_server *dns);
-/* Takes effect with the next query; the configuration is copied. On failure (no memory, no domain)
- * the old one stays. */
+/* Copies a new configuration, which applies from the next query on. Returns DNS_ECONFIG and keeps
+ * the old configuration if a name is invalid or memory runs out. */
 int dns_server_reload(struct dns_server *dns, const struct dns_config *config);
-/* Replaces dns_config.rights, which dns_server_reload leaves as they are. Copied. 0 or DNS_ENOMEM.
- */
+/* Replaces dns_config.rights with a copy of `rights`; dns_server_reload never changes them. Returns
+ * 0 or DNS_ENOMEM. */
 int dns_server_set_rights(struct dns_server *dns, struct slice rights);
-/* Puts an address, of which a copy is kept, in the place of a recursor of the configuration, until
- * the next reload. From the thread that reloads. Errors: DNS_ENOMEM, and nothing has changed. */
+/* Replaces the configured recursor at `index` with a copy of `address`, until the next reload. Call
+ * it from the thread that calls dns_server_reload. Returns 0, or DNS_ENOMEM with nothing
+ * changed. */
 int dns_server_set_recursor(struct dns_server *dns, size_t index, const char *address);
-/* Stops the threads within a second, closes. Accepts NULL. */
+/* Stops the threads within a second, closes the sockets and frees the server. Accepts NULL. */
 void dns_server_stop(struct dns_server *dns);
 
-/* --- how old the store is --- */
+/* --- staleness of the store --- */
 
-/* The store is as the cluster's was at `at_ms` (CLOCK_MONOTONIC, milliseconds); an earlier time
- * than one told before changes nothing. From any thread. */
+/* Records that the store was up to date with the cluster at `at_ms` (CLOCK_MONOTONIC). A time
+ * before the one already recorded is ignored. May be called from any thread. */
 void dns_server_set_fresh(struct dns_server *dns, uint64_t at_ms);
-/* The store does not hold the cluster's state, not even an old one: questions that need it fail
- * (SERVFAIL) until it is told to be there again. From any thread. */
+/* Sets whether the store lacks the cluster's state altogether, as opposed to being stale. While it
+ * does, queries that need the store get SERVFAIL. May be called from any thread. */
 void dns_server_set_absent(struct dns_server *dns, bool absent);
-/* What must be confirmed now: all up to the number returned. */
+/* Returns the number of the latest confirmation request. Read it before bringing the store up to
+ * date, and then pass it to dns_server_confirm. */
 uint64_t dns_server_confirm_wanted(const struct dns_server *dns);
-/* The store was brought up to date after dns_server_confirm_wanted had returned `wanted`, or, with
- * `good` false, could not be. From one thread only, any one. */
+/* Completes all confirmation requests up to `wanted`. `good` says whether the store was brought up
+ * to date after dns_server_confirm_wanted returned that number; if not, the waiting queries get
+ * SERVFAIL. Always call it from the same thread. */
 void dns_server_confirm(struct dns_server *dns, uint64_t wanted, bool good);
 
-/* --- a mirror's side --- */
+/* --- functions for the mirror --- */
 
-/* The store has something new that was wanted. From any thread. */
+/* Wakes the waiting queries after the mirror has stored a new entry. May be called from any
+ * thread. */
 void dns_server_mirrored(struct dns_server *dns);
-/* When the subject was asked for last, in seconds of CLOCK_MONOTONIC; 0: never. Another subject's
- * question may count for it. From any thread. */
+/* Returns when a mirror entry was last queried, in seconds of CLOCK_MONOTONIC, or 0 if never.
+ * Entries share hash slots, so the time may be that of another entry. May be called from any
+ * thread. */
 uint32_t dns_server_asked_s(const struct dns_server *dns, enum dns_mirror_kind kind,
                             struct slice name);
 
@@ -167,44 +179,48 @@ uint32_t dns_server_asked_s(const struct dns_server *dns, enum dns_mirror_kind k
 
 enum {
     DNS_RCODE_COUNT = 16,
-    DNS_STALE_COUNTED_MS = 5000, /* Consul's: answers from an older store are counted as stale */
+    /* As in Consul, a response counts as stale if the store is older than this. */
+    DNS_STALE_COUNTED_MS = 5000,
 };
 
-/* How long queries took, from the turn of their thread that received them to its end. What
- * recursors were asked for, or the store confirmed, takes longer than that. */
+/* A histogram of query latency. Each query counts with the duration of the event loop iteration
+ * that received it, so time spent waiting for recursors or for a confirmation is not included. */
 enum { DNS_TIMES = 24 };
 struct dns_times {
     uint64_t sum_ns;
-    uint64_t counts[DNS_TIMES]; /* [i]: below 2^i microseconds, and not below 2^(i-1) */
+    /* counts[i] covers 2^(i-1) up to, but excluding, 2^i microseconds. */
+    uint64_t counts[DNS_TIMES];
 };
 
-/* Since the start, over all threads; each number is right, together they may be of slightly
- * different moments. */
+/* Totals over all threads since the start. Each counter is exact, but they are not all read at the
+ * same instant. */
 struct dns_stats {
     uint64_t udp_queries, tcp_queries;
-    uint64_t domain_queries, reverse_queries; /* for names of ours, for addresses */
-    uint64_t rcodes[DNS_RCODE_COUNT];         /* answers, those of recursors included */
-    uint64_t silent;                          /* queries that deserve no answer */
-    uint64_t truncated;                       /* answers with TC */
-    uint64_t stale;            /* answers from a store older than DNS_STALE_COUNTED_MS */
-    uint64_t confirmed;        /* queries that had the store confirmed, or filled, first */
-    uint64_t unconfirmed;      /* queries that failed because it could not be */
-    uint64_t forwarded;        /* questions to recursors, attempts counted */
-    uint64_t forward_failures; /* attempts that failed or took too long */
-    uint64_t forward_refused;  /* queries refused for want of room, or as loops */
-    uint64_t tcp_connections;  /* accepted */
-    uint64_t tcp_refused;      /* closed at once: too many of one client */
-    uint64_t tcp_dropped;      /* closed for being idle, or to make room */
-    uint64_t tcp_open;         /* now */
+    uint64_t domain_queries, reverse_queries; /* Queries in our domain, and reverse lookups. */
+    uint64_t rcodes[DNS_RCODE_COUNT]; /* Responses by rcode, including those from recursors. */
+    uint64_t silent;                  /* Messages that were ignored without a response. */
+    uint64_t truncated;               /* Responses with the TC flag. */
+    uint64_t stale;                   /* Responses from a store older than DNS_STALE_COUNTED_MS. */
+    uint64_t confirmed;        /* Queries that waited for a confirmation or a mirror entry. */
+    uint64_t unconfirmed;      /* Queries that failed to get a confirmation or a mirror entry. */
+    uint64_t forwarded;        /* Queries sent to recursors, counting each attempt. */
+    uint64_t forward_failures; /* Attempts that failed or timed out. */
+    uint64_t forward_refused;  /* Queries not forwarded because of a limit or a loop. */
+    uint64_t tcp_connections;  /* Connections accepted. */
+    uint64_t tcp_refused;      /* Connections closed at once, as when a client has too many. */
+    uint64_t tcp_dropped;      /* Connections closed for being idle or to admit a new one. */
+    uint64_t tcp_open;         /* Connections open now. */
     struct dns_times domain_times, reverse_times;
-    bool age_known;  /* false: never heard of the cluster since the start */
-    uint64_t age_ms; /* of the store, see dns_server_set_fresh */
+    bool age_known;  /* False if the store has not been up to date since the start. */
+    uint64_t age_ms; /* Age of the store; see dns_server_set_fresh. */
 };
 
+/* Copies the current counters to `out`. May be called from any thread. */
 void dns_server_stats(const struct dns_server *dns, struct dns_stats *out);
 
-/* One question to one answer, for tests and fuzzing: parses `query` (as from UDP or TCP), writes
- * the answer to `out`; returns its size, 0 for silence. `random` drives the shuffle. */
+/* Answers a single query without a server, for tests and fuzzing. Writes the response to `out` and
+ * returns its size, or 0 if there is no response. `now_s` is the Unix time for the SOA serial, and
+ * `*random` is the state of the generator that shuffles the records. */
 size_t dns_answer(struct store_txn *txn, const struct dns_config *config, const void *query,
                   size_t query_size, bool tcp, uint64_t now_s, uint64_t *random, void *out,
                   size_t out_bytes);

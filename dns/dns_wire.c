@@ -1,3 +1,5 @@
+/* Parsing of DNS queries, and writing of names and records. */
+
 #include "dns/dns_wire.h"
 
 #include <assert.h>
@@ -9,11 +11,15 @@ enum {
     TYPE_AND_CLASS_BYTES = 4,
     OPTION_SUBNET = 8,
     SUBNET_HEADER_BYTES = 4,
+    /* Maximum number of answer records in a query, as in Consul. */
     ANSWERS_IN_QUERY_MAX = 1,
+    /* Maximum number of authority records in a query, as in Consul. */
     AUTHORITIES_IN_QUERY_MAX = 1,
+    /* Maximum number of additional records in a query, as in Consul. */
     ADDITIONALS_IN_QUERY_MAX = 2,
+    /* Maximum length of one character string in a TXT record. */
     TXT_STRING_BYTES_MAX = 255,
-    RECORD_HEAD_BYTES = 10, /* type, class, TTL, size */
+    RECORD_HEAD_BYTES = 10, /* Type, class, TTL and data size. */
 };
 
 /* --- reading --- */
@@ -67,7 +73,7 @@ uint32_t dns_reader_u32(struct dns_reader *reader)
     return bytes == NULL ? 0 : ((uint32_t)be16(bytes) << 16) | be16(bytes + 2);
 }
 
-/* Where a pointer leads, or NULL if that is no place for it to lead to. */
+/* Reads the rest of a compression pointer and returns its target, or NULL if that is invalid. */
 static const uint8_t *reader_pointer(struct dns_reader *reader, uint8_t first,
                                      const uint8_t *segment)
 {
@@ -78,7 +84,7 @@ static const uint8_t *reader_pointer(struct dns_reader *reader, uint8_t first,
     }
     const size_t offset = ((size_t)(first & ~LABEL_KIND_MASK) << 8) | *second;
 
-    /* Strictly backwards: every jump shortens what is left, so it must end. */
+    /* Pointers must go strictly backwards, which guarantees that decoding terminates. */
     if (offset < DNS_HEADER_BYTES || offset >= (size_t)(segment - reader->start)) {
         return NULL;
     }
@@ -89,11 +95,12 @@ void dns_reader_name(struct dns_reader *reader, struct dns_name_text *out)
 {
     struct dns_reader local = *reader;
     const uint8_t *segment = local.at;
-    const uint8_t *behind = NULL; /* of the first pointer: where the caller reads on */
+    /* The position after the first pointer, where the caller continues. */
+    const uint8_t *behind = NULL;
     size_t size = 0;
     size_t label_count = 0;
 
-    for (;;) { /* Each turn adds to `size`, which is bounded, or moves `segment` backwards. */
+    for (;;) { /* Ends because each iteration grows `size` or moves `segment` backwards. */
         const uint8_t *length = dns_reader_bytes(&local, 1);
 
         if (length == NULL) {
@@ -136,14 +143,14 @@ void dns_reader_name(struct dns_reader *reader, struct dns_name_text *out)
 
 void dns_reader_skip_name(struct dns_reader *reader)
 {
-    for (;;) { /* Each turn consumes a byte at least. */
+    for (;;) { /* Each iteration consumes at least one byte. */
         const uint8_t *length = dns_reader_bytes(reader, 1);
 
         if (length == NULL || *length == 0) {
             return;
         }
         if ((*length & LABEL_KIND_MASK) == LABEL_POINTER) {
-            (void)dns_reader_bytes(reader, 1); /* A short read is kept in `failed`. */
+            (void)dns_reader_bytes(reader, 1); /* A short read sets `failed`. */
             return;
         }
         if ((*length & LABEL_KIND_MASK) != 0) {
@@ -154,7 +161,7 @@ void dns_reader_skip_name(struct dns_reader *reader)
     }
 }
 
-/* Clears the address bits behind the prefix (RFC 7871, 7.2.1: what is echoed must be cut). */
+/* Clears the address bits after the prefix, as RFC 7871, 7.2.1 requires for the echoed option. */
 static void query_mask_subnet(struct dns_query *query)
 {
     for (size_t i = 0; i < DNS_SUBNET_BYTES_MAX; i++) {
@@ -173,7 +180,7 @@ static void query_mask_subnet(struct dns_query *query)
 static bool query_parse_subnet(struct dns_reader *option, struct dns_query *query)
 {
     const uint16_t family = dns_reader_u16(option);
-    const uint8_t *bits = dns_reader_bytes(option, 2); /* source, scope */
+    const uint8_t *bits = dns_reader_bytes(option, 2); /* Source and scope prefix lengths. */
 
     if (option->failed || family > 2) {
         return false;
@@ -182,7 +189,7 @@ static bool query_parse_subnet(struct dns_reader *option, struct dns_query *quer
     const size_t size = dns_reader_left(option);
     const size_t address_bytes = bits_max / 8;
 
-    /* dig sends family 0 with 0 bits; then Consul does not look at the scope. */
+    /* dig sends family 0 with a prefix length of 0. Consul ignores the scope in that case. */
     if (bits[0] > bits_max || (family != 0 && bits[1] > bits_max)) {
         return false;
     }
@@ -204,7 +211,7 @@ static bool query_parse_opt(struct dns_query *query, uint16_t size, const uint8_
 
     query->edns = true;
     query->edns_size = size;
-    query->has_subnet = false; /* The last OPT record counts, as a whole. */
+    query->has_subnet = false; /* A later OPT record completely replaces an earlier one. */
     while (dns_reader_left(&reader) > 0) {
         const uint16_t code = dns_reader_u16(&reader);
         const uint16_t length = dns_reader_u16(&reader);
@@ -231,7 +238,7 @@ static bool query_parse_records(struct dns_reader *reader, struct dns_query *que
         dns_reader_skip_name(reader);
         const uint16_t type = dns_reader_u16(reader);
         const uint16_t class = dns_reader_u16(reader);
-        (void)dns_reader_u32(reader); /* TTL; of OPT: extended rcode, version, DO */
+        (void)dns_reader_u32(reader); /* TTL; in OPT, the extended rcode, version and flags. */
         const uint16_t size = dns_reader_u16(reader);
         const uint8_t *data = dns_reader_bytes(reader, size);
 
@@ -251,7 +258,7 @@ static enum dns_verdict query_parse_question(struct dns_reader *reader, struct d
         return DNS_QUERY_NO_NAME;
     }
     dns_reader_name(reader, &query->name);
-    /* A message may end between the parts of its question, and amid the last; what is missing is
+    /* The message may end before the type, or before or within the class. Missing fields are
      * zero. */
     query->type = dns_reader_left(reader) == 0 ? 0 : dns_reader_u16(reader);
     query->class = 0;
@@ -309,7 +316,7 @@ enum dns_verdict dns_query_parse(const void *message, size_t size, struct dns_qu
     return DNS_QUERY_GOOD;
 }
 
-/* --- names to write --- */
+/* --- names for writing --- */
 
 size_t dns_name_size(const struct dns_name *name)
 {
@@ -332,7 +339,7 @@ size_t dns_labels_from_text(struct slice text, uint8_t *out, size_t out_bytes)
     if (text.size == 0 || text.size + 1 > out_bytes || text.size + 2 > DNS_NAME_BYTES_MAX) {
         return 0;
     }
-    while (at <= text.size) { /* `at` begins a label, also the empty one behind a final dot */
+    while (at <= text.size) { /* `at` is the start of a label, which may be empty. */
         const char *dot = at < text.size ? memchr(text.data + at, '.', text.size - at) : NULL;
         const size_t length = (dot == NULL ? text.size : (size_t)(dot - text.data)) - at;
 
@@ -350,7 +357,8 @@ size_t dns_labels_from_text(struct slice text, uint8_t *out, size_t out_bytes)
 
 /* --- writing --- */
 
-/* Where to put `size` bytes; NULL when they do not fit or are only counted. */
+/* Reserves `size` bytes and returns their address. Returns NULL if they do not fit or the writer is
+ * only measuring. */
 static uint8_t *writer_take(struct dns_writer *writer, size_t size)
 {
     if (writer->failed || writer->limit - writer->size < size) {
@@ -422,7 +430,7 @@ void dns_writer_name(struct dns_writer *writer, struct dns_name *name, bool poin
                 dns_writer_u16(writer, (uint16_t)((LABEL_POINTER << 8) | name->offset));
                 return;
             }
-            if (name->flat != NULL) { /* What is remembered of it and its parents stays. */
+            if (name->flat != NULL) { /* The offsets recorded earlier remain valid. */
                 dns_writer_bytes(writer, name->flat, name->flat_size);
                 return;
             }
@@ -437,10 +445,10 @@ void dns_writer_name(struct dns_writer *writer, struct dns_name *name, bool poin
 
 /* --- records --- */
 
-/* Writes text as the character strings of a TXT record, opening a new one each 255 bytes. */
+/* Writes text as the character strings of a TXT record, starting a new string every 255 bytes. */
 struct txt_out {
     struct dns_writer *writer;
-    size_t length_at; /* of the open string's length byte */
+    size_t length_at; /* Offset of the current string's length byte. */
     size_t length;
 };
 
@@ -458,7 +466,8 @@ static void txt_char(struct txt_out *txt, char c)
     }
 }
 
-/* RFC 1464: in the key '`' and '=' are quoted by '`', and so are its outer blanks. */
+/* Writes the key and '='. RFC 1464 requires a '`' before each '`', '=' and leading or trailing
+ * space in the key. */
 static void txt_key(struct txt_out *txt, struct slice key)
 {
     size_t first = 0;
@@ -602,8 +611,6 @@ size_t dns_opt_size(const struct dns_query *query)
     return DNS_OPT_BYTES + (query->has_subnet ? 4 + SUBNET_HEADER_BYTES + subnet_bytes(query) : 0);
 }
 
-/* Version 0, the asker's own size, DO cleared; of the options only the client subnet, with scope 0:
- * the answer holds for everyone. */
 void dns_writer_opt(struct dns_writer *writer, const struct dns_query *query)
 {
     const size_t size = dns_opt_size(query);

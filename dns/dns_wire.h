@@ -1,9 +1,8 @@
 #ifndef DNS_DNS_WIRE_H
 #define DNS_DNS_WIRE_H
 
-/* DNS messages as bytes: a reader that cannot pass its end, names that are compressed by offsets
- * remembered in the names themselves, and a writer that never writes past its limit. Pure; nothing
- * here allocates. Sources: RFC 1035 (4.1), RFC 6891 (OPT), RFC 7871 (client subnet). */
+/* The DNS wire format: a bounds-checked reader, a bounds-checked writer, and name compression.
+ * Nothing here allocates. Sources: RFC 1035 (4.1), RFC 6891 (OPT), RFC 7871 (client subnet). */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -14,14 +13,21 @@
 
 enum {
     DNS_HEADER_BYTES = 12,
-    DNS_NAME_BYTES_MAX = 255, /* with all length bytes and the root's */
+    /* Maximum size of a DNS name, including all length bytes and the root. */
+    DNS_NAME_BYTES_MAX = 255,
+    /* Maximum length of one label of a DNS name. */
     DNS_LABEL_BYTES_MAX = 63,
+    /* Maximum number of labels in a DNS name, not counting the root. */
     DNS_LABELS_MAX = 127,
+    /* Maximum size of a DNS message. */
     DNS_MESSAGE_BYTES_MAX = 65535,
-    DNS_UDP_BYTES_DEFAULT = 512,    /* what every client takes */
-    DNS_UDP_BYTES_MAX = 65535 - 68, /* Consul's largest datagram, whatever the client offers */
+    DNS_UDP_BYTES_DEFAULT = 512, /* The UDP message size that every client accepts. */
+    /* Maximum size of a UDP response, whatever the client advertises, as in Consul. */
+    DNS_UDP_BYTES_MAX = 65535 - 68,
+    /* Highest message offset that a compression pointer can refer to. */
     DNS_POINTER_OFFSET_MAX = 0x3fff,
     DNS_OPT_BYTES = 11,
+    /* Maximum size of the address in an EDNS client subnet option. */
     DNS_SUBNET_BYTES_MAX = 16,
 };
 
@@ -52,7 +58,7 @@ enum dns_rcode {
 
 enum { DNS_OPCODE_QUERY = 0, DNS_OPCODE_NOTIFY = 4 };
 
-/* Bits of the header's second 16 bits. */
+/* Bits in the flags field of the header. */
 enum {
     DNS_FLAG_QR = 0x8000,
     DNS_FLAG_AA = 0x0400,
@@ -65,106 +71,123 @@ enum {
 
 /* --- reading --- */
 
-/* Reads untrusted bytes. Short or bad input sets `failed` and gives zeros, so that a parser may
- * read on and check once; no read ever passes `end`. */
+/* A bounds-checked reader for untrusted messages. On truncated or invalid input it sets `failed`,
+ * and all later reads return zero. A parser can therefore check for failure once at the end. */
 struct dns_reader {
-    const uint8_t *start; /* of the message, which pointers count from */
+    const uint8_t *start; /* Start of the message; compression pointers are relative to it. */
     const uint8_t *at;
     const uint8_t *end;
     bool failed;
 };
 
+/* Returns a reader at the start of `message`, which it borrows. */
 struct dns_reader dns_reader_from(const void *message, size_t size);
+/* Returns the number of unread bytes. */
 size_t dns_reader_left(const struct dns_reader *reader);
+/* Reads a big-endian 16-bit integer. Returns 0 on failure. */
 uint16_t dns_reader_u16(struct dns_reader *reader);
+/* Reads a big-endian 32-bit integer. Returns 0 on failure. */
 uint32_t dns_reader_u32(struct dns_reader *reader);
-const uint8_t *dns_reader_bytes(struct dns_reader *reader, size_t size); /* NULL when short */
+/* Consumes `size` bytes and returns a pointer to them in the message, or NULL on failure. */
+const uint8_t *dns_reader_bytes(struct dns_reader *reader, size_t size);
 
-/* A name of its own, uncompressed, root's zero included; `labels` are offsets of length bytes. */
+/* An uncompressed name in wire format, including the root's zero byte. `labels` holds the offset of
+ * each label's length byte. */
 struct dns_name_text {
     uint8_t wire[DNS_NAME_BYTES_MAX];
     uint8_t size;
-    uint8_t label_count; /* the root not counted */
+    uint8_t label_count; /* Not counting the root. */
     uint8_t labels[DNS_LABELS_MAX];
 };
 
-/* Reads a name, following pointers: each must lead to before the place where the bytes read last
- * began, and behind the header; so no name can loop. */
+/* Reads and decompresses a name. To rule out loops, each pointer must point after the header and
+ * before the part of the name that contains it. On failure, sets `failed` and returns the root
+ * name. */
 void dns_reader_name(struct dns_reader *reader, struct dns_name_text *out);
-/* Steps over a name without following it. */
+/* Skips a name without following compression pointers. Sets `failed` if it is malformed. */
 void dns_reader_skip_name(struct dns_reader *reader);
 
-/* What a query says. */
+/* A parsed query. */
 struct dns_query {
     uint16_t id;
-    uint16_t flags; /* as received */
+    uint16_t flags; /* As received. */
     uint8_t opcode;
-    bool has_question; /* false: none followed the header */
+    bool has_question; /* False if no question could be read. */
     struct dns_name_text name;
     uint16_t type;
     uint16_t class;
     bool edns;
-    uint16_t edns_size; /* UDP payload that the client takes, as it said */
+    uint16_t edns_size; /* The UDP payload size that the client advertised. */
     bool has_subnet;
-    uint16_t subnet_family; /* 1: IPv4, 2: IPv6, 0: none given */
+    uint16_t subnet_family; /* 1 for IPv4, 2 for IPv6, 0 if unspecified. */
     uint8_t subnet_bits;
-    uint8_t subnet[DNS_SUBNET_BYTES_MAX]; /* zero behind the bits */
+    uint8_t subnet[DNS_SUBNET_BYTES_MAX]; /* Bits after the prefix are zero. */
 };
 
 enum dns_verdict {
     DNS_QUERY_GOOD,
-    DNS_QUERY_IGNORE,  /* no answer: too short, or itself an answer */
-    DNS_QUERY_BAD,     /* FORMERR */
-    DNS_QUERY_NOTIMP,  /* another opcode */
-    DNS_QUERY_NO_NAME, /* promises a question that does not come: REFUSED */
+    DNS_QUERY_IGNORE,  /* Too short, or itself a response; send nothing. */
+    DNS_QUERY_BAD,     /* Malformed; respond with FORMERR. */
+    DNS_QUERY_NOTIMP,  /* Unsupported opcode; respond with NOTIMP. */
+    DNS_QUERY_NO_NAME, /* The header announces a question that is missing; respond with REFUSED. */
 };
 
-/* Parses one message as Consul's library does: counts are limited (one question, at most one answer
- * and one authority record, two additional), records that are promised but do not come and bytes
- * behind the last record are ignored, a record that is cut is not. The last OPT record counts.
- * `out` is filled as far as the verdict allows (id and flags always, but for IGNORE). */
+/* Parses a query with the rules of Consul's DNS library. It must have one question, and at most one
+ * answer, one authority and two additional records. Missing records and trailing bytes are ignored,
+ * but a truncated record is an error. If there are several OPT records, the last one counts.
+ *
+ * Unless the result is DNS_QUERY_IGNORE, at least the ID and flags in `out` are set. */
 enum dns_verdict dns_query_parse(const void *message, size_t size, struct dns_query *out);
 
-/* --- names to write --- */
+/* --- names for writing --- */
 
-/* A name as a chain: its own labels, then its parent's (NULL: the root). Where it was written in
- * which message is remembered here, so that the next use costs two bytes and no search. */
+/* A name, represented as its own labels followed by a parent name (NULL for the root). It remembers
+ * its offset in the message being written, so that later uses can be compressed without a
+ * search. */
 struct dns_name {
-    const uint8_t *labels; /* length-prefixed, no root; borrowed */
+    const uint8_t *labels; /* Length-prefixed labels without the root; borrowed. */
     uint16_t size;
     struct dns_name *parent;
-    const uint8_t *flat; /* the whole name in one piece, root included; NULL: not at hand */
+    const uint8_t *flat; /* Optional copy of the complete name in wire format, or NULL. */
     uint16_t flat_size;
-    uint64_t pass; /* the writer's pass that `offset` is true for */
+    uint64_t pass; /* The dns_writer.pass for which `offset` is valid. */
     uint16_t offset;
-    uint64_t mark; /* see dns_message.c */
+    uint64_t mark; /* Detects repeated SRV targets; see dns_message.c. */
 };
 
-/* Bytes of the name when written out. */
+/* Returns the uncompressed size of the name in bytes, including the root. */
 size_t dns_name_size(const struct dns_name *name);
 
-/* Converts text ("a.b.c", a final dot allowed) to labels in `out`. Returns the bytes written, 0 if
- * it is no name (empty, an empty or too long label, too long). */
+/* Converts a name such as "a.b.c", with an optional final dot, to length-prefixed labels without
+ * the root. Returns the number of bytes written to `out`, or 0 if the name or a label is empty or
+ * too long. */
 size_t dns_labels_from_text(struct slice text, uint8_t *out, size_t out_bytes);
 
 /* --- writing --- */
 
-/* With `data` NULL it only counts. A write past `limit` sets `failed` and changes nothing more. */
+/* Writes a message of at most `limit` bytes. A write that does not fit sets `failed`, and all later
+ * writes do nothing. If `data` is NULL, the writer only measures the size. */
 struct dns_writer {
     uint8_t *data;
     size_t size;
     size_t limit;
-    uint64_t pass; /* number of this writing; 0 is never one, and none is used twice */
+    uint64_t pass; /* A unique, nonzero number for each attempt to write a message. */
     bool compress;
     bool failed;
 };
 
+/* Appends one byte. */
 void dns_writer_u8(struct dns_writer *writer, uint8_t value);
+/* Appends a big-endian 16-bit integer. */
 void dns_writer_u16(struct dns_writer *writer, uint16_t value);
+/* Appends a big-endian 32-bit integer. */
 void dns_writer_u32(struct dns_writer *writer, uint32_t value);
+/* Appends a copy of `size` bytes. */
 void dns_writer_bytes(struct dns_writer *writer, const void *data, size_t size);
+/* Overwrites the 16-bit integer at `offset`, which must have been written already. Cannot fail. */
 void dns_writer_set_u16(struct dns_writer *writer, size_t offset, uint16_t value);
-/* `pointers` false: written out in full (SRV targets, RFC 2782), but still remembered. */
+/* Appends a name and records its offset in `name` for later compression. If `pointers` is false,
+ * the name itself is not compressed, as RFC 2782 requires for SRV targets. */
 void dns_writer_name(struct dns_writer *writer, struct dns_name *name, bool pointers);
 
 /* --- records --- */
@@ -173,25 +196,25 @@ struct dns_record {
     struct dns_name *owner;
     uint32_t ttl_s;
     uint16_t type;
-    bool foreign; /* of another server's making: `data` is written as it is */
+    bool foreign; /* The record came from a recursor; `data` is written verbatim. */
     union {
         struct {
-            const uint8_t *bytes; /* borrowed; holds no compressed name */
+            const uint8_t *bytes; /* Borrowed; must not contain compressed names. */
             uint16_t size;
         } data;
-        uint8_t address[16];     /* A: the first four */
-        struct dns_name *target; /* CNAME, NS, PTR */
+        uint8_t address[16];     /* For AAAA, or the first four bytes for A. */
+        struct dns_name *target; /* For CNAME, NS and PTR. */
         struct {
             struct dns_name *target;
             uint16_t weight;
             uint16_t port;
-            uint32_t glue_index; /* address records of the target, see dns_resolver */
+            uint32_t glue_index; /* Index of the target's address records in dns_resolver.glue. */
             uint32_t glue_count;
-            struct dns_name *meta_owner; /* NULL: no metadata follow */
-            struct strings meta;         /* the node's, as TXT records */
+            struct dns_name *meta_owner; /* Owner of the metadata records, or NULL to omit them. */
+            struct strings meta;         /* The node's metadata, written as TXT records. */
         } srv;
         struct {
-            struct slice key; /* with `key_shown` false only the value is told */
+            struct slice key; /* Omitted unless `key_shown` is true. */
             struct slice value;
             bool key_shown;
         } txt;
@@ -202,16 +225,20 @@ struct dns_record {
     };
 };
 
-/* Writes one record, class IN. On `failed` the writer's size is back where the record began. */
+/* Appends one record of class IN. If it does not fit, sets `failed` and resets the writer's size to
+ * the start of the record. */
 void dns_writer_record(struct dns_writer *writer, const struct dns_record *record);
 
-/* One TXT record for a metadata pair: "key=value" with RFC 1464 quoting, or the value alone for
- * keys that start with rfc1035- in any case. */
+/* Returns a TXT record for a metadata pair, which borrows the arguments. Its text is "key=value"
+ * with RFC 1464 quoting, or only the value if the key starts with "rfc1035-" in any case. */
 struct dns_record dns_record_meta(struct dns_name *owner, uint32_t ttl_s, struct slice key,
                                   struct slice value);
 
-/* The bytes that the answer's OPT record takes, 0 without EDNS. */
+/* Returns the size in bytes of the OPT record for the response to `query`, or 0 without EDNS. */
 size_t dns_opt_size(const struct dns_query *query);
+/* Appends the OPT record for the response to an EDNS query. It has version 0, the client's own
+ * payload size and no DO flag. Only the client subnet option is echoed, with scope 0, because the
+ * response is the same for all clients. */
 void dns_writer_opt(struct dns_writer *writer, const struct dns_query *query);
 
 #endif

@@ -1,4 +1,4 @@
-/* From one query to one answer. */
+/* The resolver's entry point: parses a query, dispatches it by target and writes the response. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -8,7 +8,7 @@
 
 struct dns_resolver *dns_resolver_new(void)
 {
-    /* Zeroed, so that no table entry belongs to a message; untouched pages cost nothing. */
+    /* Zeroed memory marks all table slots as unused. Pages that are never touched cost nothing. */
     return calloc(1, sizeof(struct dns_resolver));
 }
 
@@ -17,7 +17,7 @@ void dns_resolver_free(struct dns_resolver *resolver)
     free(resolver);
 }
 
-/* A header without sections, or with the question if that was read. */
+/* Writes an error response: the header, and the question if it could be parsed. */
 static size_t answer_error(const struct dns_query *query, enum dns_rcode rcode, uint8_t opcode,
                            void *out, size_t out_bytes)
 {
@@ -64,7 +64,8 @@ static void resolver_begin(struct dns_resolver *r)
         (struct dns_name){.labels = r->query.name.wire, .size = (uint16_t)(r->query.name.size - 1)};
 }
 
-/* The domain itself and its name servers, whatever name below it was asked about. */
+/* Answers an SOA or NS query with the domain's own records, whichever name in the domain was
+ * queried. */
 static void answer_zone(struct dns_resolver *r)
 {
     struct dns_record servers[DNS_NAME_SERVERS_MAX];
@@ -109,8 +110,8 @@ static void answer_in_domain(struct dns_resolver *r)
     }
 }
 
-/* The answer for when no recursor has one: reverse names, and all names where recursors are set,
- * fail; others are refused. */
+/* Prepares the fallback response for a name that we cannot answer ourselves. It is SERVFAIL for
+ * reverse names or if recursors are configured, and otherwise REFUSED. */
 static void answer_not_ours(struct dns_resolver *r)
 {
     const bool reverse = r->target.kind == DNS_TARGET_REVERSE;
@@ -154,7 +155,7 @@ static void answer_question(struct dns_resolver *r)
         }
         break;
     }
-    if (r->failed) { /* Half an answer would be a wrong one. */
+    if (r->failed) { /* Discard the partial response, which could be wrong. */
         r->rcode = DNS_SERVFAIL;
         r->answer_count = 0;
         r->authority_count = 0;

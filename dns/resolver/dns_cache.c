@@ -1,6 +1,6 @@
-/* What is kept between questions: the instances of services that were asked for more than once, all
- * that can be known of them before a question worked out. What addresses are called is kept with it
- * (dns_reverse.c). */
+/* The per-thread cache. It holds the instances of services that were queried more than once, with
+ * everything precomputed that does not depend on the query. dns_reverse.c stores its reverse
+ * lookups in the same cache. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -21,7 +21,8 @@ void *dns_cache_take(struct dns_cache *cache, size_t size)
     return place;
 }
 
-/* Copies into the cache; false when it is full. */
+/* Copies the slice's bytes into the cache and points the slice at the copy. Returns false if the
+ * cache is full. */
 static bool cache_copy(struct dns_cache *cache, struct slice *slice)
 {
     char *copy = dns_cache_take(cache, slice->size);
@@ -47,10 +48,10 @@ void dns_cache_flush(struct dns_cache *cache)
 
 struct dns_cache *dns_cache_new(void)
 {
-    struct dns_cache *cache = calloc(1, sizeof(*cache)); /* untouched pages cost nothing */
+    struct dns_cache *cache = calloc(1, sizeof(*cache)); /* Untouched pages cost nothing. */
 
     if (cache != NULL) {
-        cache->generation = 1; /* Zeroed slots are of an older one. */
+        cache->generation = 1; /* The zeroed slots have generation 0, so they are unused. */
     }
     return cache;
 }
@@ -60,7 +61,7 @@ void dns_cache_free(struct dns_cache *cache)
     free(cache);
 }
 
-/* Whether nodes and instances are the same; their checks need not be. */
+/* Returns true if the nodes and services are unchanged. The checks may differ. */
 static bool versions_alike(const struct dns_versions *a, const struct dns_versions *b)
 {
     return a->nodes == b->nodes && a->services == b->services;
@@ -82,11 +83,12 @@ void dns_cache_renew(struct dns_cache *cache, struct store_txn *txn)
         catalog_index_services(txn, &versions.services) != 0 ||
         catalog_index_checks(txn, &versions.checks) != 0) {
         dns_cache_flush(cache);
-        memset(&cache->versions, 0xff, sizeof(cache->versions)); /* no index is that high */
+        memset(&cache->versions, 0xff, sizeof(cache->versions)); /* Matches no real index. */
         return;
     }
-    /* Each service is checked when it is asked for. But the names of addresses depend on all nodes,
-     * and a cache that fills up may hold services that are gone. */
+    /* Each cached service is validated when it is queried. A flush is needed only if reverse
+     * lookups are cached, which depend on all nodes, or if the cache is filling up and may hold
+     * services that no longer exist. */
     if (!versions_alike(&versions, &cache->versions)) {
         if (cache->reverse >= DNS_REVERSE_KEPT || cache->slot_count == DNS_CACHE_SERVICES_MAX ||
             cache->arena_used > DNS_CACHE_BYTES / 2) {
@@ -101,7 +103,7 @@ static size_t cache_index(const struct dns_cache *cache, uint32_t hash, struct s
 {
     size_t index = hash & (DNS_CACHE_SLOTS - 1);
 
-    for (;;) { /* Half of the slots stay empty, so this ends. */
+    for (;;) { /* Ends because at least half of the slots are empty. */
         const struct dns_cache_slot *slot = &cache->slots[index];
 
         if (slot->generation != cache->generation ||
@@ -163,8 +165,8 @@ bool dns_cache_name(struct dns_cache *cache, struct slice text, struct dns_name 
     return *out != NULL;
 }
 
-/* The name of the instance's node. Equal ones are one object, as the writer wants it. False when
- * memory is used up. */
+/* Sets the instance's node name. Instances on the same node share one name object, as compression
+ * requires. Returns false if the cache is full. */
 static bool keep_node_name(struct dns_cache *cache, const struct dns_resolver *r,
                            const struct dns_instance *before, struct dns_instance *instance)
 {
@@ -198,13 +200,14 @@ static bool keep_instance(struct dns_cache *cache, const struct dns_resolver *r,
     return keep_node_name(cache, r, before, instance);
 }
 
-/* --- equal keys --- */
+/* --- finding duplicates --- */
 
 static_assert(DNS_CACHE_KEYS / 2 >=
                   DNS_CACHE_BYTES / (sizeof(struct dns_instance) + sizeof(struct dns_kept)),
               "half of the keys stay empty");
 
-/* Empties as many as `count` instances need; returns how many. */
+/* Clears enough of the `keys` hash table for `count` instances, and returns the size of that
+ * part. */
 static size_t keys_begin(struct dns_cache *cache, size_t count)
 {
     size_t key_count = 1;
@@ -217,7 +220,8 @@ static size_t keys_begin(struct dns_cache *cache, size_t count)
     return key_count;
 }
 
-/* Which key of an instance: that of SRV records, or its address. Returns its size. */
+/* Writes an instance's key and returns its size. The key is its address for the given `accept`
+ * value, or its SRV key if `accept` is DNS_ACCEPT_COUNT. */
 static size_t keep_key(const struct dns_instance *instance, int accept,
                        uint8_t key[DNS_SRV_KEY_BYTES_MAX])
 {
@@ -234,7 +238,8 @@ static size_t keep_key(const struct dns_instance *instance, int accept,
     return place->ip.size;
 }
 
-/* Where the first instance with the key of `list[index]` stands, or is to be put. */
+/* Returns the hash slot of the first instance that has the same key as `list[index]`, or the empty
+ * slot where that key belongs. */
 static uint32_t *keys_find(struct dns_cache *cache, size_t key_count,
                            const struct dns_instance *list, size_t index, int accept)
 {
@@ -242,7 +247,7 @@ static uint32_t *keys_find(struct dns_cache *cache, size_t key_count,
     const size_t size = keep_key(&list[index], accept, key);
     size_t at = dns_hash(key, size) & (key_count - 1);
 
-    while (cache->keys[at] != 0) { /* Half of them stay empty, so this ends. */
+    while (cache->keys[at] != 0) { /* Ends because at least half of the slots are empty. */
         const struct dns_instance *first = &list[cache->keys[at] - 1];
 
         if (keep_key(first, accept, other) == size && memcmp(key, other, size) == 0) {
@@ -253,8 +258,8 @@ static uint32_t *keys_find(struct dns_cache *cache, size_t key_count,
     return &cache->keys[at];
 }
 
-/* The names of addresses in SRV records: equal ones are one object. False when memory is used up.
- */
+/* Creates the .addr names for SRV targets. Equal addresses share one name object. Returns false if
+ * the cache is full. */
 static bool keep_ip_names(struct dns_cache *cache, const struct dns_resolver *r,
                           const struct dns_instance *list, size_t count)
 {
@@ -277,7 +282,7 @@ static bool keep_ip_names(struct dns_cache *cache, const struct dns_resolver *r,
         const size_t size = dns_ip_label(&place->ip, label);
 
         if (size + dns_name_size(&r->zone->addr_name) > DNS_NAME_BYTES_MAX) {
-            continue; /* It is too long below this domain, and refused when it is asked for. */
+            continue; /* The name is too long for this domain; queries will skip the instance. */
         }
         kept->ip_name = cache_labels(cache, label, size, &r->zone->addr_name);
         if (kept->ip_name == NULL) {
@@ -293,7 +298,8 @@ static bool *keep_alone(const struct dns_instance *instance, int accept)
     return accept == DNS_ACCEPT_COUNT ? &instance->kept->alone_srv : &instance->kept->alone[accept];
 }
 
-/* Finds out who shares a key with nobody: of those no two need ever be compared. */
+/* Marks the instances whose key is unique, so that queries can skip the duplicate check for
+ * them. */
 static void keep_find_alone(struct dns_cache *cache, const struct dns_instance *list, size_t count,
                             int accept)
 {
@@ -311,7 +317,8 @@ static void keep_find_alone(struct dns_cache *cache, const struct dns_instance *
     }
 }
 
-/* Host names may turn out to be addresses of others: where there is one, all are compared. */
+/* Marks unique SRV keys and addresses. If any instance has a host name, no address is marked,
+ * because that instance could end up with another one's address. */
 static void keep_compare(struct dns_cache *cache, const struct dns_instance *list, size_t count)
 {
     bool hosts = false;
@@ -327,7 +334,8 @@ static void keep_compare(struct dns_cache *cache, const struct dns_instance *lis
     keep_find_alone(cache, list, count, DNS_ACCEPT_COUNT);
 }
 
-/* Reads all instances of the service into `list`; false when there is no room. */
+/* Reads all instances of the service into `list`. Returns false if the cache is full or the read
+ * fails. */
 static bool cache_read(struct dns_cache *cache, struct dns_resolver *r,
                        const struct dns_cache_slot *slot, struct dns_instance *list)
 {
@@ -340,7 +348,8 @@ static bool cache_read(struct dns_cache *cache, struct dns_resolver *r,
         return false;
     }
     while ((rc = dns_reading_next(&reading, r, &instance)) == 0) {
-        assert(count < slot->instance_count); /* The catalog is as it was when they were counted. */
+        /* The catalog has not changed since they were counted. */
+        assert(count < slot->instance_count);
         if (!keep_instance(cache, r, count == 0 ? NULL : &list[count - 1], &instance)) {
             break;
         }
@@ -364,7 +373,7 @@ static void cache_list_healthy(const struct dns_resolver *r, struct dns_cache_sl
     }
 }
 
-/* Keeps all instances of the service; when there is no room, none. */
+/* Caches all instances of the service, or none if they do not all fit. */
 static void cache_fill(struct dns_cache *cache, struct dns_resolver *r, struct dns_cache_slot *slot)
 {
     const size_t arena_used = cache->arena_used;
@@ -386,14 +395,15 @@ static void cache_fill(struct dns_cache *cache, struct dns_resolver *r, struct d
     cache_list_healthy(r, slot);
 }
 
-/* --- following the catalog --- */
+/* --- tracking catalog changes --- */
 
 struct recheck {
     struct dns_resolver *r;
     struct dns_cache_slot *slot;
 };
 
-/* Reads again how the service's instances on one node are. They are kept in the order of nodes. */
+/* Rereads the health of the service's instances on one node. The cached instances are sorted by
+ * node, so a binary search finds them. */
 static bool cache_recheck_node(void *context, struct slice node)
 {
     const struct recheck *recheck = context;
@@ -427,13 +437,14 @@ static bool cache_recheck_node(void *context, struct slice node)
     return rc == 0 && !recheck->r->failed;
 }
 
-/* The catalog has changed: brings the kept instances up to date. False: they must be read anew. */
+/* Updates the cached instances after a catalog change. Returns false if they must be read again
+ * from scratch. */
 static bool cache_follow(struct dns_resolver *r, struct dns_cache_slot *slot, bool alike)
 {
     struct recheck recheck = {r, slot};
     const uint64_t index = slot->index;
 
-    /* A mirror may have given up the service, which its index does not tell. */
+    /* A mirror may have dropped the service, and the service's index would not show that. */
     if ((!alike && r->view.mirror != NULL) ||
         catalog_index_service(r->txn, slot->service, &slot->index) != 0) {
         return false;
@@ -449,8 +460,8 @@ static bool cache_follow(struct dns_resolver *r, struct dns_cache_slot *slot, bo
     return true;
 }
 
-/* The second question for a service, in one state of the catalog, makes its instances be kept:
- * where all changes all the time, nothing is copied for nothing. */
+/* A service is cached on its second query since nodes or services last changed. This avoids useless
+ * copying when the catalog changes constantly. */
 const struct dns_cache_slot *dns_cache_get(struct dns_cache *cache, struct dns_resolver *r,
                                            struct slice service)
 {

@@ -1,19 +1,20 @@
-/* Names that lead to names: what is behind a host name that somebody registered as an address
- * (NOTES-dns-cli, section 5). */
+/* Follows CNAME chains, which arise when a node or service is registered with a host name as its
+ * address (NOTES-dns-cli, section 5). */
 
 #include <string.h>
 
 #include "dns/resolver/dns_resolver.h"
 
-/* What a chain has come to. */
+/* The state of a chain that is being followed. */
 struct chain {
-    struct dns_record *records; /* DNS_CHAIN_RECORDS_MAX */
+    struct dns_record *records; /* Has space for DNS_CHAIN_RECORDS_MAX. */
     size_t count;
-    bool in_service; /* a service led here: its TTL holds, metadata is left out */
-    uint32_t ttl_s;  /* of that service */
+    bool in_service; /* The chain passed through a service: use its TTL and omit metadata. */
+    uint32_t ttl_s;  /* That service's TTL. */
     size_t service_begins[DNS_CHAIN_STEPS_MAX];
     size_t service_count;
-    struct catalog_node nodes[DNS_CHAIN_STEPS_MAX]; /* whose metadata follow at the end */
+    /* Nodes whose metadata is appended at the end. */
+    struct catalog_node nodes[DNS_CHAIN_STEPS_MAX];
     struct dns_name *node_owners[DNS_CHAIN_STEPS_MAX];
     size_t node_count;
 };
@@ -28,7 +29,8 @@ static void chain_add(struct chain *chain, struct dns_record record)
     }
 }
 
-/* Adds a CNAME for the place; returns the name to go on with, empty when the chain ends here. */
+/* Adds a CNAME that points to `host`. Returns the next name to resolve, or an empty slice if `host`
+ * is invalid. */
 static struct slice chain_add_host(struct dns_resolver *r, struct chain *chain,
                                    struct dns_name *owner, struct slice host)
 {
@@ -71,15 +73,16 @@ static struct slice chain_step_node(struct dns_resolver *r, struct chain *chain,
     return SLICE_EMPTY;
 }
 
-/* The addresses of a service's instances in random order, or the host name of one that has nothing
- * else. */
+/* Adds the addresses of a service's instances in random order. If there are none, follows the host
+ * name of one instance instead. */
 static struct slice chain_step_service(struct dns_resolver *r, struct chain *chain,
                                        const struct dns_target *target, struct dns_name *owner,
                                        const struct dns_name_text *name)
 {
     const uint32_t list = ++r->list_count;
     const size_t first = r->instance_count;
-    /* Else a question about many instances that lead to a name with many takes seconds. */
+    /* Limit the work, or a service with many instances that all point to another large service
+     * would take seconds to answer. */
     const size_t count =
         target->matchless || target->datacenter_unknown || r->look_count >= DNS_CHAIN_LOOKS_MAX
             ? 0
@@ -124,7 +127,7 @@ static void chain_step_foreign(struct dns_resolver *r, struct chain *chain,
     }
 }
 
-/* One name further; returns the next, empty at the end. */
+/* Resolves one name of the chain. Returns the next name, or an empty slice at the end. */
 static struct slice chain_step(struct dns_resolver *r, struct chain *chain, struct slice text)
 {
     struct dns_target target;
@@ -143,7 +146,8 @@ static struct slice chain_step(struct dns_resolver *r, struct chain *chain, stru
         name.labels[name.label_count++] = (uint8_t)at;
     }
     dns_target_parse(r->zone, &name, DNS_ANY, &target);
-    target.matchless = false; /* Registered like what it is compared with: nothing is escaped. */
+    /* The name came from the catalog rather than from a query, so Consul does not escape it. */
+    target.matchless = false;
     switch (target.kind) {
     case DNS_TARGET_NODE:
         return chain_step_node(r, chain, &target, owner);
@@ -172,7 +176,8 @@ size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_servi
     for (size_t step = 0; step < DNS_CHAIN_STEPS_MAX && text.size > 0; step++) {
         text = chain_step(r, &chain, text);
     }
-    /* Each service on the way is asked as over UDP without EDNS, innermost first. */
+    /* Limit each service in the chain as if it had been queried over UDP without EDNS, starting
+     * with the innermost. */
     for (size_t i = chain.service_count; i > 0; i--) {
         const size_t begin = chain.service_begins[i - 1];
 

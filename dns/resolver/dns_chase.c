@@ -1,4 +1,5 @@
-/* Names outside the domain that answers lead to: what the recursors said about them, as records. */
+/* Extracts records from the recursors' responses for external host names that appear in our own
+ * responses. */
 
 #include <assert.h>
 #include <string.h>
@@ -9,7 +10,7 @@ enum { TYPE_MX = 15, TYPE_SIG = 24, TYPE_NXT = 30, TYPE_NAPTR = 35, TYPE_KX = 36
 
 static bool names_equal(const uint8_t *a, size_t a_size, const uint8_t *b, size_t b_size)
 {
-    /* Length bytes are below 'A', so they compare as themselves. */
+    /* Length bytes are below 'A', so case folding does not change them. */
     return slice_equal_nocase(slice_from((const char *)a, a_size),
                               slice_from((const char *)b, b_size));
 }
@@ -28,8 +29,8 @@ static void want(struct dns_resolver *r, const struct dns_name_text *name)
     }
 }
 
-/* Types whose data may hold compressed names (RFC 3597, 4): their bytes mean nothing in another
- * message. */
+/* Returns true if the type's data may contain compressed names (RFC 3597, 4). Such data cannot be
+ * copied into another message. */
 static bool type_may_compress(uint16_t type)
 {
     return (type >= DNS_NS && type <= 9) || type == DNS_PTR || (type >= 14 && type <= 18) ||
@@ -42,7 +43,8 @@ static struct dns_name *name_from_wire(struct dns_resolver *r, const struct dns_
     return dns_name_make(r, name->wire, (size_t)name->size - 1, NULL);
 }
 
-/* Fills `record` from its data; false when it is not taken. */
+/* Fills in `record` from its data in the recursor's response. Returns false if the record is to be
+ * skipped. */
 static bool chase_data(struct dns_resolver *r, const struct dns_reader *message,
                        const uint8_t *data, uint16_t size, bool addresses_only,
                        struct dns_record *record)
@@ -84,7 +86,7 @@ static size_t chase_records(struct dns_resolver *r, const struct dns_chased *cha
     struct dns_name_text owner;
     size_t count = 0;
 
-    (void)dns_reader_bytes(&reader, 4); /* id, flags: any answer ends the search */
+    (void)dns_reader_bytes(&reader, 4); /* Skip the ID and flags; the rcode does not matter. */
     const uint16_t question_count = dns_reader_u16(&reader);
     const uint16_t answer_count = dns_reader_u16(&reader);
 
@@ -104,7 +106,7 @@ static size_t chase_records(struct dns_resolver *r, const struct dns_chased *cha
         const uint16_t size = dns_reader_u16(&reader);
         const uint8_t *data = dns_reader_bytes(&reader, size);
 
-        if (data == NULL) { /* Cut: what came before it is good. */
+        if (data == NULL) { /* The message is truncated; keep the records read so far. */
             break;
         }
         if (class != DNS_CLASS_IN || !chase_data(r, &reader, data, size, addresses_only, &record)) {

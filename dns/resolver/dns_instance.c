@@ -1,5 +1,5 @@
-/* The instances of a service: where they are, and how they are (NOTES-dns-cli, sections 4 and 5).
- */
+/* Determines the addresses and health of a service's instances (NOTES-dns-cli, sections 4 and
+ * 5). */
 
 #include <assert.h>
 #include <string.h>
@@ -28,7 +28,8 @@ enum dns_accept dns_accept_of(uint16_t type)
     }
 }
 
-/* `stride` strings make one tagged address: the name first, then the address. */
+/* Returns the tagged address named `wanted`, or an empty slice. Each entry has `stride` strings,
+ * starting with the name and the address. */
 static struct slice tagged_find(struct strings tagged, size_t stride, struct slice wanted)
 {
     struct reader it = strings_begin(tagged);
@@ -39,13 +40,12 @@ static struct slice tagged_find(struct strings tagged, size_t stride, struct sli
             return address;
         }
         for (size_t i = 2; i < stride; i++) {
-            (void)strings_next(&it, &rest); /* At the end the loop ends. */
+            (void)strings_next(&it, &rest); /* If the list ends here, so does the outer loop. */
         }
     }
     return SLICE_EMPTY;
 }
 
-/* Consul's choice: lan_ipv6 before lan_ipv4 before the plain address, as far as they are taken. */
 struct slice dns_address_choose(struct slice plain, struct strings tagged, size_t stride,
                                 enum dns_accept accept)
 {
@@ -63,7 +63,7 @@ struct slice dns_address_choose(struct slice plain, struct strings tagged, size_
         }
     }
     if (accept == DNS_ACCEPT_ANY || plain.size == 0 || !dns_ip_parse(plain, &ip)) {
-        return plain; /* Host names are taken always. */
+        return plain; /* A host name is accepted for every family. */
     }
     return (accept == DNS_ACCEPT_V4) == (ip.size == 4) ? plain : SLICE_EMPTY;
 }
@@ -101,7 +101,8 @@ struct dns_place dns_instance_place_plain(const struct dns_instance *instance,
     struct dns_place place = {.kind = DNS_PLACE_NONE};
 
     if (chosen.size == 0) {
-        /* An address of its own that does not fit is not replaced by the node's. */
+        /* If the instance has its own address in the wrong family, do not fall back to the
+         * node's. */
         return instance->address.size > 0
                    ? place
                    : dns_node_place(instance->node_address, instance->node_tagged, accept);
@@ -131,7 +132,7 @@ const struct dns_place *dns_instance_place(const struct dns_instance *instance, 
     }
     if (place->kind == DNS_PLACE_HOST && place->own &&
         name_is_asked(place->host, wire, wire_size)) {
-        /* A service that is at its own name: where its node is. */
+        /* The service's address is the queried name itself, so use its node's address. */
         const struct dns_place node =
             dns_node_place(instance->node_address, instance->node_tagged, accept);
 
@@ -185,8 +186,9 @@ static enum dns_check_state check_state(const struct catalog_check *check)
     return catalog_check_is_critical(check) ? DNS_CHECK_CRITICAL : DNS_CHECK_ODD;
 }
 
-/* Reads a node's checks once: those that do not pass are remembered, the worst of the node's own
- * returned. A node with more bad checks than can be remembered counts as bad as a whole. */
+/* Reads a node's checks. Stores the non-passing service checks in r->bad_checks, and returns the
+ * worst state of the node-level checks. Service checks that do not fit in r->bad_checks count as
+ * node-level checks. */
 static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slice node)
 {
     struct catalog_scan scan;
@@ -302,8 +304,9 @@ bool dns_instance_is_healthy(const struct dns_resolver *r, const struct dns_inst
            (!r->zone->config.only_passing || instance->state == DNS_CHECK_PASSING);
 }
 
-/* Where the next instance of those that were `seen` belongs in the list, which begins at `first`:
- * when the list is full each of them has the same chance to be in it. False: nowhere. */
+/* Chooses the position in r->list for the next instance. Once the list is full, it uses reservoir
+ * sampling, so that each of the `*seen` instances has the same chance of being included. Returns
+ * false if the instance is to be left out. */
 static bool collect_place(struct dns_resolver *r, size_t first, size_t *seen, size_t *index)
 {
     (*seen)++;
@@ -315,7 +318,7 @@ static bool collect_place(struct dns_resolver *r, size_t first, size_t *seen, si
     return *index < DNS_INSTANCES_MAX;
 }
 
-/* Reads the store. */
+/* Collects the matching instances from the store. */
 static size_t collect_read(struct dns_resolver *r, struct slice service, struct slice tag)
 {
     const size_t first = r->instance_count;
@@ -347,7 +350,7 @@ static size_t collect_read(struct dns_resolver *r, struct slice service, struct 
     return r->instance_count - first;
 }
 
-/* Takes from what is kept. */
+/* Collects the matching instances from the cache. */
 static size_t collect_kept(struct dns_resolver *r, const struct dns_cache_slot *slot,
                            struct slice tag)
 {

@@ -1,21 +1,21 @@
-/* Answers from the catalog (NOTES-dns-cli, sections 4 and 5): services, nodes, addresses, name
- * servers. */
+/* Builds the responses for services, nodes, .addr names and name servers from the catalog
+ * (NOTES-dns-cli, sections 4 and 5). */
 
 #include <assert.h>
 #include <string.h>
 
 #include "dns/resolver/dns_resolver.h"
 
-/* What is asked about a service. */
+/* The parameters of a service query. */
 struct ask {
     uint16_t type;
     uint32_t ttl_s;
     struct dns_name *owner;
-    const uint8_t *wire; /* the name asked for, as spelled */
+    const uint8_t *wire; /* The queried name, in its original case. */
     size_t wire_size;
 };
 
-/* --- outcomes --- */
+/* --- common helpers --- */
 
 static void answer_unknown(struct dns_resolver *r)
 {
@@ -25,7 +25,7 @@ static void answer_unknown(struct dns_resolver *r)
     dns_add_authority(r, &soa);
 }
 
-/* Whether a question of this type is answered with an address of this family at all. */
+/* Returns true if a query of this type is answered with addresses of this family. */
 static bool type_takes(uint16_t type, const struct dns_ip *ip)
 {
     switch (type) {
@@ -45,7 +45,7 @@ static bool type_takes(uint16_t type, const struct dns_ip *ip)
 
 /* --- services --- */
 
-/* The chain behind a service's host name. */
+/* Follows a service's host name, and limits the chain's length if the query has no EDNS. */
 static size_t service_chain(struct dns_resolver *r, struct slice host, uint32_t ttl_s,
                             struct dns_record *records)
 {
@@ -54,8 +54,8 @@ static size_t service_chain(struct dns_resolver *r, struct slice host, uint32_t 
     return !r->query.edns && count > DNS_CHAIN_SERVICE_RECORDS ? DNS_CHAIN_SERVICE_RECORDS : count;
 }
 
-/* More records than this cannot be told to the client, so no more are made; one more than fits by
- * count shows that the answer was shortened. */
+/* Returns the number of answers worth building, given how many the client can receive. For UDP it
+ * is one more than can fit, so that the writer notices that the response is shortened. */
 static size_t answers_wanted(const struct dns_resolver *r)
 {
     enum { RECORD_BYTES_MIN = 16 };
@@ -114,7 +114,7 @@ static void service_answer_addresses(struct dns_resolver *r, const struct ask *a
     }
 }
 
-/* The address records of an SRV target; false when there is no room for them. */
+/* Adds the address records for an SRV target. Returns false if r->glue is full. */
 static bool srv_add_glue(struct dns_resolver *r, const struct ask *ask,
                          const struct dns_place *place, struct dns_record *srv)
 {
@@ -139,8 +139,8 @@ static bool srv_is_first(struct dns_resolver *r, const struct dns_instance *inst
            dns_seen_first(r, key, dns_instance_srv_key(instance, key));
 }
 
-/* The name that an SRV record leads to; NULL when the instance is nowhere, or at what is no name in
- * DNS. */
+/* Returns the target name for an instance's SRV record, or NULL if it has no address or the name is
+ * not valid in DNS. */
 static struct dns_name *srv_target(struct dns_resolver *r, const struct dns_instance *instance,
                                    const struct dns_place *place, struct dns_name *node)
 {
@@ -198,7 +198,7 @@ static void service_answer_srv(struct dns_resolver *r, const struct ask *ask, si
 void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target)
 {
     if (target->service.size == 0 && !target->datacenter_unknown) {
-        r->rcode = DNS_SERVFAIL; /* Consul's own failure, for "_._tcp.service". */
+        r->rcode = DNS_SERVFAIL; /* Consul also fails for "_._tcp.service". */
         return;
     }
     const size_t count = target->matchless || target->datacenter_unknown
@@ -209,7 +209,7 @@ void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target)
         answer_unknown(r);
         return;
     }
-    r->look_count = 0; /* From here on, for names. */
+    r->look_count = 0; /* From here on, count only the work for CNAME chains. */
     const struct ask ask = {
         .type = r->query.type,
         .ttl_s = dns_zone_service_ttl_s(r->zone, target->service),
@@ -231,7 +231,7 @@ void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target)
     }
 }
 
-/* --- nodes, addresses --- */
+/* --- nodes and addresses --- */
 
 bool dns_node_find(struct dns_resolver *r, const struct dns_target *target,
                    struct catalog_node *out)
@@ -268,7 +268,8 @@ static void node_add_meta(struct dns_resolver *r, const struct catalog_node *nod
     }
 }
 
-/* Appends a node's address, or its host name and what that leads to; returns how many records. */
+/* Writes a node's address record, or a CNAME and its chain, to `records`. Returns the number of
+ * records. */
 static size_t node_records(struct dns_resolver *r, const struct catalog_node *node, uint16_t type,
                            struct dns_name *owner, struct dns_record *records)
 {
@@ -304,7 +305,7 @@ void dns_lookup_node(struct dns_resolver *r, const struct dns_target *target)
     struct catalog_node node;
 
     if (type != DNS_A && type != DNS_AAAA && type != DNS_ANY && type != DNS_TXT) {
-        return; /* Nothing, whether the node is there or not. */
+        return; /* An empty response, whether or not the node exists. */
     }
     if (!dns_node_find(r, target, &node)) {
         answer_unknown(r);
@@ -316,7 +317,7 @@ void dns_lookup_node(struct dns_resolver *r, const struct dns_target *target)
     node_add_meta(r, &node);
 }
 
-/* The owner of such records comes back in lower case. */
+/* Returns the queried name in lower case, which is how the owner of an .addr record is returned. */
 static struct dns_name *lower_question_name(struct dns_resolver *r)
 {
     uint8_t lower[DNS_NAME_BYTES_MAX];
@@ -329,7 +330,8 @@ static struct dns_name *lower_question_name(struct dns_resolver *r)
                                                              : dns_name_make(r, lower, size, NULL);
 }
 
-/* Consul looks at the size first, and at what it takes for digits only if that fits. */
+/* Consul checks the label's length before its digits. A wrong length gives an empty response rather
+ * than NXDOMAIN. */
 static bool address_has_size(const struct dns_target *target)
 {
     return target->shown_size / 2 == 4 || target->shown_size / 2 == 16;

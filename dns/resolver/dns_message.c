@@ -1,8 +1,8 @@
-/* Writes an answer's sections, shortened to what the client takes (NOTES-dns-cli, section 6).
+/* Writes a response and shortens it to the client's size limit (NOTES-dns-cli, section 6).
  *
- * Only answers about services are shortened by Consul's rules: by count without EDNS, then by size,
- * and whenever that happens the additional section is made anew, with one address per target and
- * without metadata. Everything else is cut where the client's limit is, which Consul exceeds. */
+ * Service responses are shortened by Consul's rules: first by count if the query has no EDNS, and
+ * then by size. In either case the additional section is rebuilt, with one address per target and
+ * no metadata. All other responses are cut off at the client's limit, whereas Consul exceeds it. */
 
 #include <assert.h>
 #include <string.h>
@@ -10,24 +10,24 @@
 #include "dns/resolver/dns_resolver.h"
 
 enum {
-    TRUNCATE_STEP_BYTES = 100, /* so little too much: one answer less at a time */
-    TRUNCATE_GOOD_BYTES = 10,  /* so near to the limit: near enough */
-    ANSWERS_MANY = 16,         /* from here on it is worth while to guess first */
+    TRUNCATE_STEP_BYTES = 100, /* Within this excess, answers are removed one at a time. */
+    TRUNCATE_GOOD_BYTES = 10,  /* The search stops this close to the limit. */
+    ANSWERS_MANY = 16,         /* With this many answers, estimate the size before writing. */
 };
 
-/* How much of the answer is written. */
+/* Describes how much of the response is written. */
 struct layout {
     size_t answers;
-    bool remade; /* the additional section is that of a shortened answer */
+    bool remade; /* Use the rebuilt additional section of a shortened response. */
     bool compress;
 };
 
 struct counts {
     uint16_t answers, authorities, additionals;
-    bool cut; /* an answer or authority record did not fit */
+    bool cut; /* An answer or authority record did not fit. */
 };
 
-/* Tells the names of this answer where in the message they stand already: in the question. */
+/* Records which of our names already appear in the question, so that they can be compressed. */
 static void place_question_names(struct dns_resolver *r)
 {
     const struct dns_name_text *name = &r->query.name;
@@ -36,10 +36,10 @@ static void place_question_names(struct dns_resolver *r)
 
     r->question_name.pass = r->pass;
     r->question_name.offset = DNS_HEADER_BYTES;
-    if (!r->target.in_domain || domain_size == 1) { /* Nothing is shorter than the root. */
+    if (!r->target.in_domain || domain_size == 1) { /* Compressing the root would not save space. */
         return;
     }
-    /* Only in the same spelling: an answer's names are ours, not the asker's. */
+    /* The case must match too, or our names would take on the client's spelling. */
     const size_t domain_at = name->size - domain_size;
 
     if (memcmp(name->wire + domain_at, zone->domain.wire, domain_size) != 0) {
@@ -59,7 +59,7 @@ static void place_question_names(struct dns_resolver *r)
     }
 }
 
-/* Writes one record if it fits. */
+/* Writes one record and counts it. Returns false if it does not fit. */
 static bool put_record(struct dns_writer *writer, const struct dns_record *record, uint16_t *count)
 {
     dns_writer_record(writer, record);
@@ -86,7 +86,8 @@ static bool put_meta(struct dns_writer *writer, const struct dns_record *srv, ui
     return true;
 }
 
-/* A whole answer: what belongs to each SRV record, in its order, also when targets repeat. */
+/* Writes all additional records of an SRV record, even if its target is a repeat. Used when the
+ * response is not shortened. */
 static bool put_glue_whole(const struct dns_resolver *r, struct dns_writer *writer,
                            const struct dns_record *srv, uint16_t *count)
 {
@@ -98,7 +99,8 @@ static bool put_glue_whole(const struct dns_resolver *r, struct dns_writer *writ
     return srv->srv.meta_owner == NULL || put_meta(writer, srv, count);
 }
 
-/* A shortened answer: for a target the first record, and what a CNAME leads to. */
+/* Writes the additional records of an SRV record in a shortened response: any CNAMEs and the first
+ * address. */
 static bool put_glue_remade(const struct dns_resolver *r, struct dns_writer *writer,
                             const struct dns_record *srv, uint16_t *count)
 {
@@ -115,10 +117,11 @@ static bool put_glue_remade(const struct dns_resolver *r, struct dns_writer *wri
     return true;
 }
 
-/* True for the first SRV record of each target, asked in order; `mark` is a number of its own. */
+/* Returns true for the first SRV record with each target. `mark` must be unique to this pass over
+ * the records. */
 static bool target_is_first(const struct dns_record *srv, uint64_t mark)
 {
-    struct dns_name *target = srv->srv.target; /* Equal names are one object. */
+    struct dns_name *target = srv->srv.target; /* Equal names share one object. */
     const bool first = target->mark != mark;
 
     target->mark = mark;
@@ -148,7 +151,7 @@ static void put_additionals(struct dns_resolver *r, struct dns_writer *writer,
     }
 }
 
-/* Header (still without flags and counts), question, and as much of the sections as fits. */
+/* Writes the header without flags and counts, the question, and as many records as fit. */
 static struct counts put_message(struct dns_resolver *r, struct dns_writer *writer,
                                  const struct layout *layout)
 {
@@ -186,10 +189,10 @@ static size_t measure(struct dns_resolver *r, const struct layout *layout)
     return writer.size;
 }
 
-/* The sizes of all shortened answers at once, sums[n] for one of n answers: possible where each
- * record's size is its own, as it is for addresses and for SRV records that lead to addresses.
- * Sizes are exact as long as pointers reach, so up to DNS_POINTER_OFFSET_MAX, and never too large.
- */
+/* Sets r->sums[n] to the size of a shortened response with n answers, for all n in one pass. This
+ * works only for address records and for SRV records that point to a single address; otherwise it
+ * returns false. The sizes are exact up to DNS_POINTER_OFFSET_MAX, and may be too small beyond
+ * it. */
 static bool sums_make(struct dns_resolver *r, bool compress)
 {
     enum { HEAD_BYTES = 10, SRV_BYTES = 6, POINTER_BYTES = 2, QUESTION_BYTES = 4 };
@@ -232,13 +235,13 @@ static bool sums_make(struct dns_resolver *r, bool compress)
     return true;
 }
 
-/* Whether sizes near to `bytes_max` would be exact. */
+/* Returns true if r->sums is exact for sizes near `bytes_max`. */
 static bool sums_are_of_use(const struct layout *layout, size_t bytes_max)
 {
     return !layout->compress || bytes_max + TRUNCATE_STEP_BYTES <= DNS_POINTER_OFFSET_MAX;
 }
 
-/* Whether so many answers are so much too long that it need not be tried. */
+/* Returns true if the response is so far above the limit that trying to write it is pointless. */
 static bool is_far_too_long(struct dns_resolver *r, const struct layout *layout, size_t bytes_max)
 {
     return r->service_answer && layout->answers >= ANSWERS_MANY &&
@@ -246,14 +249,14 @@ static bool is_far_too_long(struct dns_resolver *r, const struct layout *layout,
            r->sums[layout->answers] > bytes_max + TRUNCATE_STEP_BYTES;
 }
 
-/* Of a shortened answer. */
+/* Returns the size of a shortened response, taken from r->sums if `summed` is true. */
 static size_t shortened_size(struct dns_resolver *r, const struct layout *layout, bool summed)
 {
     assert(layout->remade);
     return summed ? r->sums[layout->answers] : measure(r, layout);
 }
 
-/* The most answers (one at least) with which the message is not larger than `bytes_max`. */
+/* Finds by binary search how many answers fit in `bytes_max`. Returns at least 1. */
 static size_t layout_search(struct dns_resolver *r, const struct layout *layout, size_t bytes_max,
                             bool summed)
 {
@@ -276,26 +279,28 @@ static size_t layout_search(struct dns_resolver *r, const struct layout *layout,
     return low;
 }
 
-/* Shortens by size as Consul does; `bytes_max` is the client's limit, `bytes_soft` what is used of
- * it. */
+/* Reduces the number of answers by size, as Consul does. `bytes_max` is the client's limit, and
+ * `bytes_soft` is the slightly lower size to aim for. */
 static void layout_fit(struct dns_resolver *r, struct layout *layout, size_t bytes_max,
                        size_t bytes_soft)
 {
     const bool summed = sums_are_of_use(layout, bytes_max) && sums_make(r, layout->compress);
     size_t size = bytes_max + TRUNCATE_STEP_BYTES + 1;
 
-    /* The whole answer is not smaller than one whose additional section is made anew. */
+    /* The full response is at least as large as r->sums says, so measure only if it might be near
+     * the limit. */
     if (!summed || r->sums[layout->answers] < size) {
         size = layout->remade ? shortened_size(r, layout, summed) : measure(r, layout);
     }
 
-    while (layout->answers > 1 && size > bytes_soft) { /* Each turn but the first takes one off. */
+    /* Every iteration after the first removes an answer. */
+    while (layout->answers > 1 && size > bytes_soft) {
         size_t fewer = layout->answers - 1;
 
         if (size > bytes_max + TRUNCATE_STEP_BYTES) {
             const size_t found = layout_search(r, layout, bytes_max, summed);
 
-            /* To make the additional section anew may be all that is needed. */
+            /* Rebuilding the additional section may be enough, without removing an answer. */
             fewer = layout->remade && found == layout->answers ? fewer : found;
         }
         layout->answers = fewer;
@@ -346,7 +351,7 @@ size_t dns_message_write(struct dns_resolver *r, void *out, size_t out_bytes)
     bool shortened = r->clipped && !r->tcp;
 
     if (limit < DNS_HEADER_BYTES + DNS_NAME_BYTES_MAX + 4 + opt_size) {
-        return 0; /* Nobody offers less; the question alone must fit. */
+        return 0; /* The buffer must at least hold the header, any question and OPT. */
     }
     const size_t hard = limit - opt_size;
     const size_t bytes_max = r->tcp ? DNS_TCP_BYTES_MAX : client;
@@ -355,7 +360,8 @@ size_t dns_message_write(struct dns_resolver *r, void *out, size_t out_bytes)
     soft = soft < hard ? soft : hard;
     if (r->service_answer && client == DNS_UDP_BYTES_DEFAULT && !r->tcp &&
         layout.answers > dns_zone_udp_answers_max(r->zone)) {
-        /* Consul counts such answers without compression, though it sends them compressed. */
+        /* Consul measures these responses without compression, although it sends them
+         * compressed. */
         layout = (struct layout){.answers = dns_zone_udp_answers_max(r->zone), .remade = true};
         layout_fit(r, &layout, bytes_max, soft);
         layout.compress = compress;
@@ -366,13 +372,14 @@ size_t dns_message_write(struct dns_resolver *r, void *out, size_t out_bytes)
     if (!far_too_long) {
         counts = put_message(r, &writer, &layout);
     }
-    if (far_too_long || (writer.failed && r->service_answer)) { /* Find out by how much. */
+    /* Shorten the response and write it again. */
+    if (far_too_long || (writer.failed && r->service_answer)) {
         layout_fit(r, &layout, bytes_max, soft);
         writer = (struct dns_writer){.data = out, .limit = hard};
         counts = put_message(r, &writer, &layout);
     }
     shortened = shortened || counts.answers < r->answer_count;
-    writer.failed = false; /* What did not fit was taken back. */
+    writer.failed = false; /* The record that did not fit has been removed. */
     writer.limit = limit;
     if (r->edns_echo && r->query.edns) {
         dns_writer_opt(&writer, &r->query);

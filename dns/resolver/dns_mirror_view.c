@@ -7,7 +7,7 @@
 
 #include "dns/resolver/dns_resolver.h"
 
-/* All addresses together are one subject to the owner. */
+/* All addresses form a single mirror entry, so they share a slot. */
 size_t dns_mirror_slot(enum dns_mirror_kind kind, struct slice name)
 {
     const uint32_t hash = kind == DNS_MIRROR_ADDRESS ? 0 : dns_hash(name.data, name.size);
@@ -22,8 +22,8 @@ void dns_mirror_note(struct dns_resolver *r, enum dns_mirror_kind kind, struct s
     }
     _Atomic uint32_t *asked = &r->view.asked[dns_mirror_slot(kind, name)];
 
-    /* Written once a second: threads that write the same place all the time slow each other down.
-     */
+    /* Write at most once per second, because constant writes to a shared cache line would slow down
+     * all threads. */
     if (atomic_load_explicit(asked, memory_order_relaxed) != r->view.now_s) {
         atomic_store_explicit(asked, r->view.now_s, memory_order_relaxed);
     }
@@ -40,7 +40,7 @@ bool dns_mirror_has(struct dns_resolver *r, enum dns_mirror_kind kind, struct sl
         return true;
     }
     if (!view->missing) {
-        assert(name.size < sizeof(view->name)); /* It comes from a name in DNS. */
+        assert(name.size < sizeof(view->name)); /* The name came from a DNS name. */
         view->missing = true;
         view->kind = kind;
         view->name_size = name.size;

@@ -1,5 +1,5 @@
-/* Which names exist, and what they ask for (NOTES-dns-cli, section 3): the grammar of names below
- * the domain, and of reverse names. */
+/* Parses queried names, both those in the domain and reverse names, to find out what they refer to
+ * (NOTES-dns-cli, section 3). */
 
 #include <arpa/inet.h>
 #include <assert.h>
@@ -7,6 +7,8 @@
 
 #include "dns/resolver/dns_resolver.h"
 
+/* IP_TEXT_BYTES_MAX is the buffer size for an IP address as text. The others are the label counts
+ * of reverse names. */
 enum { IP_TEXT_BYTES_MAX = 64, ARPA_V4_LABELS = 6, ARPA_V6_LABELS = 34 };
 
 static struct slice label_at(const uint8_t *wire, const struct dns_name_text *name, size_t index)
@@ -16,7 +18,7 @@ static struct slice label_at(const uint8_t *wire, const struct dns_name_text *na
     return slice_from((const char *)label + 1, label[0]);
 }
 
-/* Index of the first label of `suffix` in the name, or -1 if the name does not end in it. */
+/* Returns the index of the label at which `suffix` begins, or -1 if the name does not end in it. */
 static int suffix_begins_at(const uint8_t *lower, const struct dns_name_text *name,
                             const struct dns_suffix *suffix)
 {
@@ -36,11 +38,11 @@ static int suffix_begins_at(const uint8_t *lower, const struct dns_name_text *na
             return i;
         }
     }
-    return -1; /* The bytes agree, but not at a label's begin. */
+    return -1; /* The bytes match, but not at a label boundary. */
 }
 
-/* Bytes that Consul's library shows escaped, and so never finds among registered names; how many
- * more it shows for one. */
+/* Returns the number of bytes that Consul's DNS library adds to escape `byte`, or 0. A name with
+ * escapes never matches a registered name. */
 static size_t escape_bytes(uint8_t byte)
 {
     static const bool special['~' + 1] = {['.'] = true, ['\''] = true, ['('] = true, [')'] = true,
@@ -52,7 +54,7 @@ static size_t escape_bytes(uint8_t byte)
     return special[byte];
 }
 
-/* Joins labels [begin, end) with dots into `out`; returns the text. */
+/* Joins the labels [begin, end) with dots, stores the text in target->text and returns it. */
 static struct slice join_labels(struct dns_target *target, size_t *used, const uint8_t *lower,
                                 const struct dns_name_text *name, size_t begin, size_t end)
 {
@@ -89,7 +91,7 @@ static enum dns_target_kind keyword_kind(struct slice label)
         {SLICE_LITERAL("service"), DNS_TARGET_SERVICE},
         {SLICE_LITERAL("node"), DNS_TARGET_NODE},
         {SLICE_LITERAL("addr"), DNS_TARGET_ADDRESS},
-        /* Prepared queries and Connect are not there: every name of theirs is unknown. */
+        /* Prepared queries and Connect are not implemented, so their names do not exist. */
         {SLICE_LITERAL("query"), DNS_TARGET_INVALID},
         {SLICE_LITERAL("connect"), DNS_TARGET_INVALID},
         {SLICE_LITERAL("ingress"), DNS_TARGET_INVALID},
@@ -100,7 +102,7 @@ static enum dns_target_kind keyword_kind(struct slice label)
             return keywords[i].kind;
         }
     }
-    return DNS_TARGET_FOREIGN; /* no keyword */
+    return DNS_TARGET_FOREIGN; /* Not a keyword. */
 }
 
 static void parse_service(struct dns_target *target, const uint8_t *lower,
@@ -116,7 +118,7 @@ static void parse_service(struct dns_target *target, const uint8_t *lower,
         target->service = slice_from(target->service.data + 1, target->service.size - 1);
         target->tag = slice_from(target->tag.data + 1, target->tag.size - 1);
         if (slice_equal(target->tag, SLICE_LITERAL("tcp"))) {
-            target->tag.size = 0; /* RFC 2782's protocol, no tag */
+            target->tag.size = 0; /* "_tcp" is the protocol of RFC 2782, not a tag. */
         }
         return;
     }
@@ -124,12 +126,12 @@ static void parse_service(struct dns_target *target, const uint8_t *lower,
     target->tag = join_labels(target, &used, lower, name, 0, count - 1);
 }
 
-/* `domain_index` is the index of the domain's first label: what is left of it is looked at. */
+/* Parses the labels before the domain, which starts at label `domain_index`. */
 static void parse_below_domain(const struct dns_zone *zone, struct dns_target *target,
                                const uint8_t *lower, const struct dns_name_text *name,
                                size_t domain_index, uint16_t type)
 {
-    size_t count = 0; /* of labels left of the keyword */
+    size_t count = 0; /* Number of labels before the keyword. */
     size_t suffix = 0;
     enum dns_target_kind kind = DNS_TARGET_FOREIGN;
 
@@ -140,7 +142,7 @@ static void parse_below_domain(const struct dns_zone *zone, struct dns_target *t
         if (kind != DNS_TARGET_FOREIGN) {
             count = i - 1;
             suffix = i;
-        } else if (type == DNS_SRV && label.data[0] == '_') { /* the word may be left out */
+        } else if (type == DNS_SRV && label.data[0] == '_') { /* SRV queries may omit "service". */
             kind = DNS_TARGET_SERVICE;
             count = i;
             suffix = i;
@@ -149,10 +151,10 @@ static void parse_below_domain(const struct dns_zone *zone, struct dns_target *t
     if (kind == DNS_TARGET_FOREIGN || kind == DNS_TARGET_INVALID || count == 0) {
         return;
     }
-    size_t suffix_count = domain_index - suffix; /* of labels right of the keyword */
+    size_t suffix_count = domain_index - suffix; /* Number of labels after the keyword. */
     size_t used = 0;
 
-    if (kind == DNS_TARGET_ADDRESS) { /* What stands right of "addr" does not matter. */
+    if (kind == DNS_TARGET_ADDRESS) { /* The labels after "addr" are ignored. */
         if (count == 1) {
             target->address = join_labels(target, &used, lower, name, 0, 1);
             target->kind = kind;
@@ -160,7 +162,7 @@ static void parse_below_domain(const struct dns_zone *zone, struct dns_target *t
         return;
     }
     if (suffix_count == 2 && slice_equal(label_at(lower, name, suffix + 1), SLICE_LITERAL("dc"))) {
-        suffix_count = 1; /* "dc1.dc", as Consul writes it since 1.13 */
+        suffix_count = 1; /* The "dc1.dc" form that Consul has used since 1.13. */
     }
     if (suffix_count > 1) {
         return;
@@ -183,7 +185,7 @@ void dns_target_parse(const struct dns_zone *zone, const struct dns_name_text *n
     uint8_t lower[DNS_NAME_BYTES_MAX];
 
     assert(name->size > 0);
-    /* Length bytes are below 'A', so they pass unchanged. */
+    /* Length bytes are below 'A', so case folding does not change them. */
     for (size_t i = 0; i < name->size; i++) {
         lower[i] = (uint8_t)slice_lower((char)name->wire[i]);
     }
@@ -198,10 +200,10 @@ void dns_target_parse(const struct dns_zone *zone, const struct dns_name_text *n
     const int in_alt = suffix_begins_at(lower, name, &zone->alt_domain);
     int begin = in_domain;
 
-    if (begin < 0 || (in_alt >= 0 && in_alt < begin)) { /* The longer of the two counts. */
+    if (begin < 0 || (in_alt >= 0 && in_alt < begin)) { /* The longer domain wins. */
         begin = in_alt;
     }
-    if (begin < 0 || begin == name->label_count) { /* Below the root it may be both. */
+    if (begin < 0 || begin == name->label_count) { /* A root domain also matches reverse names. */
         if (suffix_begins_at(lower, name, &arpa) >= 0) {
             out->kind = DNS_TARGET_REVERSE;
             return;

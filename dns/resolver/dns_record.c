@@ -1,4 +1,4 @@
-/* The pieces that answers are made of: memory for one answer, shared names, records. */
+/* Building blocks for responses: the per-response arena, shared names and records. */
 
 #include <assert.h>
 #include <string.h>
@@ -67,12 +67,13 @@ struct dns_name *dns_name_make(struct dns_resolver *r, const uint8_t *labels, si
     return NULL;
 }
 
-/* Takes the parent's own labels off the end, if they are there and something is left before them.
- * `text` is what the labels were made from, a dot where each label but the first begins. */
+/* Removes the parent's own labels from the end of `labels` by reducing `*size`. Returns false if
+ * they are not there or nothing would remain. `text` is the dotted form of `labels`, and is used to
+ * check for a label boundary. */
 static bool labels_take_end(const uint8_t *labels, size_t *size, struct slice text,
                             const struct dns_name *parent)
 {
-    if (parent->size == 0) { /* the domain is the root */
+    if (parent->size == 0) { /* The domain is the root. */
         return true;
     }
     if (*size <= parent->size ||
@@ -84,8 +85,9 @@ static bool labels_take_end(const uint8_t *labels, size_t *size, struct slice te
     return true;
 }
 
-/* The longest of the zone's names that these labels end in: so equal names are one object, however
- * they came about. NULL: they are not in the domain. */
+/* Returns the longest of the zone's names that `labels` ends in, and removes that suffix from
+ * `*size`. This makes equal names share one object, however they were built. Returns NULL for a
+ * name outside the domain. */
 static struct dns_name *zone_parent(struct dns_zone *zone, const uint8_t *labels, size_t *size,
                                     struct slice text)
 {
@@ -176,7 +178,7 @@ bool dns_seen_address_first(struct dns_resolver *r, uint32_t list, const struct 
     return dns_seen_first(r, key, sizeof(list) + ip->size);
 }
 
-/* Field by field: most of a record means nothing here, and there are many of these. */
+/* Set only the needed fields, because a record is large and a response may have thousands. */
 void dns_record_set_address(struct dns_record *out, struct dns_name *owner, uint32_t ttl_s,
                             const struct dns_ip *ip)
 {
@@ -252,14 +254,14 @@ void dns_add_authority(struct dns_resolver *r, const struct dns_record *record)
 
 void dns_add_additional(struct dns_resolver *r, const struct dns_record *record)
 {
-    if (r->additional_count < DNS_ADDITIONAL_MAX) { /* Additional records may always be left out. */
+    if (r->additional_count < DNS_ADDITIONAL_MAX) { /* Additional records are optional. */
         r->additional[r->additional_count++] = *record;
     }
 }
 
 size_t dns_random_below(struct dns_resolver *r, size_t bound)
 {
-    /* splitmix64 (Vigna): one step, any seed is good. */
+    /* splitmix64 (Vigna), which works with any seed. */
     uint64_t z = (*r->random += 0x9e3779b97f4a7c15u);
 
     assert(bound > 0);

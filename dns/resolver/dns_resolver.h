@@ -1,8 +1,9 @@
 #ifndef DNS_RESOLVER_DNS_RESOLVER_H
 #define DNS_RESOLVER_DNS_RESOLVER_H
 
-/* What is shared inside dns/: the configuration made ready for answering (zone), a question taken
- * apart, and the resolver, one per thread, with all the memory that an answer may need. */
+/* The resolver, which turns a query into a response. This header is shared within dns/. It declares
+ * the prepared configuration (the zone), the parsed query target, and the per-thread resolver,
+ * which holds all the memory that a response may need. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -16,38 +17,40 @@
 #include "kv/store.h"
 #include "kv/util/slice.h"
 
-/* --- zone: a configuration with its names in wire form --- */
+/* --- zone: the configuration, with its names in wire format --- */
 
 enum {
-    DNS_UDP_ANSWERS_MAX = 8, /* Consul's bound on udp_answer_limit */
+    DNS_UDP_ANSWERS_MAX = 8, /* Upper bound on udp_answer_limit, as in Consul. */
+    /* Maximum size of the domain or alt_domain in wire format. */
     DNS_SUFFIX_BYTES_MAX = 255,
 };
 
-/* A name that questions may end in, lower case, the root's zero included. */
+/* A domain that queried names may end in, in lower-case wire format, including the root's zero
+ * byte. */
 struct dns_suffix {
     uint8_t wire[DNS_SUFFIX_BYTES_MAX];
-    size_t size; /* 0: none; the root has 1 */
+    size_t size; /* 0 if the domain is not set; 1 for the root. */
 };
 
-/* A server that names outside the domain are forwarded to. */
+/* A server to which queries for names outside the domain are forwarded. */
 struct dns_recursor {
     struct sockaddr_storage address;
     socklen_t address_size;
-    bool own; /* it is ourselves: never asked */
+    bool own; /* The address is this server's own, so it is never queried. */
 };
 
 struct dns_zone {
-    struct dns_config config; /* strings owned */
-    struct rights *rights;    /* owned; config.rights and `caller` borrow from it */
+    struct dns_config config; /* Its strings point into `strings`. */
+    struct rights *rights;    /* Owned; config.rights and `caller` borrow from it. */
     struct caller caller;
     struct dns_recursor recursors[DNS_RECURSORS_MAX];
-    size_t recursor_count; /* those of the configuration that are addresses */
-    char *strings;         /* what they live in */
+    size_t recursor_count; /* Counts only the configured recursors that are valid addresses. */
+    char *strings;         /* Owned storage for the strings in `config`. */
     struct dns_suffix domain;
     struct dns_suffix alt_domain;
-    char datacenter[DNS_LABEL_BYTES_MAX + 1]; /* lower case */
+    char datacenter[DNS_LABEL_BYTES_MAX + 1]; /* In lower case. */
     uint8_t datacenter_label[DNS_LABEL_BYTES_MAX + 1];
-    /* Names that answers end in, each the parent of the one before. */
+    /* The suffixes of names in responses, linked through their `parent` pointers. */
     struct dns_name domain_name;
     struct dns_name datacenter_name; /* dc.domain */
     struct dns_name node_name;       /* node.dc.domain */
@@ -55,27 +58,29 @@ struct dns_zone {
     struct dns_name addr_name;
     struct dns_name server_name;  /* ns.domain */
     struct dns_name mailbox_name; /* hostmaster.domain */
-    /* The names that SRV targets end in, in one piece each. */
+    /* Contiguous copies of node_name and addr_name, for SRV targets, which are not compressed. */
     uint8_t node_flat[DNS_NAME_BYTES_MAX];
     uint8_t addr_flat[DNS_NAME_BYTES_MAX];
 };
 
-/* Returns owned, a copy of everything; NULL when out of memory or when domain or datacenter is no
- * name. */
+/* Creates a zone from a deep copy of `config`. The caller frees it with dns_zone_free. Returns NULL
+ * if memory runs out, or if a domain, the datacenter or the permissions are invalid. */
 struct dns_zone *dns_zone_new(const struct dns_config *config);
-void dns_zone_free(struct dns_zone *zone); /* accepts NULL */
-/* Seconds that a service's records may be kept: its own entry, else the longest prefix's. `service`
- * is lower case; an entry with capitals is for none, as in Consul. */
+/* Frees a zone. Accepts NULL, so that it can be used on error paths. */
+void dns_zone_free(struct dns_zone *zone);
+/* Returns the TTL for a service's records: that of an exact entry, else that of the longest
+ * matching prefix, else 0. `service` must be in lower case. As in Consul, an entry with upper-case
+ * letters never matches. */
 uint32_t dns_zone_service_ttl_s(const struct dns_zone *zone, struct slice service);
-/* Records of one answer about a service over UDP without EDNS. */
+/* Returns the maximum number of answers to a service query over UDP without EDNS. */
 size_t dns_zone_udp_answers_max(const struct dns_zone *zone);
 
-/* --- questions (NOTES-dns-cli, section 3) --- */
+/* --- query targets (NOTES-dns-cli, section 3) --- */
 
 enum dns_target_kind {
-    DNS_TARGET_FOREIGN, /* not ours */
-    DNS_TARGET_REVERSE, /* below arpa */
-    DNS_TARGET_INVALID, /* ours, but no such form of name */
+    DNS_TARGET_FOREIGN, /* Outside our domains. */
+    DNS_TARGET_REVERSE, /* Under "arpa". */
+    DNS_TARGET_INVALID, /* In our domain, but not a recognized form of name. */
     DNS_TARGET_SERVICE,
     DNS_TARGET_NODE,
     DNS_TARGET_ADDRESS,
@@ -83,61 +88,82 @@ enum dns_target_kind {
 
 struct dns_target {
     enum dns_target_kind kind;
-    bool in_domain;          /* the name ends in the primary domain, not the other one */
-    bool datacenter_unknown; /* another one is named: nothing is found there */
-    bool matchless; /* holds bytes that Consul compares in escaped form: nothing is called so */
-    char text[DNS_NAME_BYTES_MAX + 1]; /* lower case; what the slices below point into */
+    bool in_domain; /* The name ends in the primary domain rather than only in alt_domain. */
+    bool datacenter_unknown; /* The name specifies another datacenter, so nothing can match. */
+    /* The name has bytes that Consul escapes before comparing, so nothing can match. */
+    bool matchless;
+    char text[DNS_NAME_BYTES_MAX + 1]; /* Lower-case storage for the slices below. */
     struct slice service;
-    struct slice tag; /* empty: none wanted */
+    struct slice tag; /* Empty if no tag was given. */
     struct slice node;
-    struct slice address; /* hexadecimal digits */
-    size_t shown_size; /* of all of these with bytes escaped as Consul escapes them, dots apart */
+    struct slice address; /* The address as hexadecimal digits. */
+    size_t shown_size; /* Total length of the labels above after Consul's escaping, without dots. */
 };
 
+/* Works out what a queried name refers to. The query's `type` matters because SRV queries may omit
+ * the "service" label. The slices in `out` point into out->text. Cannot fail. */
 void dns_target_parse(const struct dns_zone *zone, const struct dns_name_text *name, uint16_t type,
                       struct dns_target *out);
 
 struct dns_ip {
-    uint8_t size; /* 4 or 16; 0: none */
+    uint8_t size; /* 4 or 16, or 0 for no address. */
     uint8_t bytes[16];
 };
 
-/* As Go reads an address: IPv4-mapped IPv6 is IPv4. False for host names and all else. */
+/* Parses an IP address. As in Go, an IPv4-mapped IPv6 address becomes IPv4. Returns false for
+ * anything else, such as a host name. */
 bool dns_ip_parse(struct slice text, struct dns_ip *out);
-/* The address that a name below in-addr.arpa or ip6.arpa stands for. */
+/* Extracts the address from a name under in-addr.arpa or ip6.arpa. Returns false if the name is not
+ * a complete reverse name. */
 bool dns_ip_from_reverse(const struct dns_name_text *name, struct dns_ip *out);
 
 /* --- the resolver --- */
 
 enum {
-    DNS_INSTANCES_MAX = 16384,     /* of one service that are looked at; of more a random part */
-    DNS_ANSWERS_MAX = 4608,        /* records; 4096 A records fill a message */
-    DNS_GLUE_MAX = 8192,           /* records */
-    DNS_AUTHORITY_MAX = 4,         /* records: a SOA, or three name servers */
-    DNS_ADDITIONAL_MAX = 1024,     /* records: node metadata, addresses of name servers */
-    DNS_NODE_CHECKS_MAX = 1024,    /* bad checks of one node that are remembered */
-    DNS_ARENA_BYTES = 1 << 20,     /* names of one answer */
-    DNS_NAME_SLOTS = 1 << 14,      /* of the tables of names and of what was seen; a power of two */
-    DNS_CHAIN_STEPS_MAX = 3,       /* names followed inside the domain */
-    DNS_CHAIN_RECORDS_MAX = 64,    /* records of one chain; what is beyond is left out */
-    DNS_CHAIN_LOOKS_MAX = 1 << 18, /* instances looked at for such names, per answer */
-    DNS_CHAIN_READ_LOOKS = 16,     /* what one that is read from the store counts for */
-    DNS_CHAIN_SERVICE_RECORDS = 5, /* kept below a service's CNAME without EDNS */
-    DNS_CHASED_MAX = 16,           /* names asked from recursors for one answer */
+    /* Maximum number of a service's instances that one query considers. Beyond it, a random sample
+     * is used. */
+    DNS_INSTANCES_MAX = 16384,
+    /* Maximum number of answer records built for a response; 4096 A records fill a message. */
+    DNS_ANSWERS_MAX = 4608,
+    /* Maximum number of address records built for the SRV targets of a response. */
+    DNS_GLUE_MAX = 8192,
+    DNS_AUTHORITY_MAX = 4, /* Maximum number of authority records: an SOA or three name servers. */
+    /* Maximum number of other additional records: node metadata and addresses of name servers. */
+    DNS_ADDITIONAL_MAX = 1024,
+    /* Maximum number of non-passing service checks tracked per node. Any further ones count against
+     * the whole node. */
+    DNS_NODE_CHECKS_MAX = 1024,
+    DNS_ARENA_BYTES = 1 << 20, /* Memory for the names of one response. */
+    DNS_NAME_SLOTS = 1 << 14,  /* Size of the `names` and `seen` hash tables; a power of two. */
+    DNS_CHAIN_STEPS_MAX = 3,   /* Maximum number of host names followed in one CNAME chain. */
+    /* Maximum number of records in one CNAME chain. The rest are omitted. */
+    DNS_CHAIN_RECORDS_MAX = 64,
+    /* Maximum number of instances examined for the CNAME chains of one response. */
+    DNS_CHAIN_LOOKS_MAX = 1 << 18,
+    /* An instance read from the store rather than the cache counts this many times. */
+    DNS_CHAIN_READ_LOOKS = 16,
+    /* Records kept after a service's CNAME when the query has no EDNS. */
+    DNS_CHAIN_SERVICE_RECORDS = 5,
+    /* Maximum number of external names resolved through recursors for one response. */
+    DNS_CHASED_MAX = 16,
+    /* Maximum number of NS records in a response. */
     DNS_NAME_SERVERS_MAX = 3,
+    /* Maximum number of address records in a service response over TCP. */
     DNS_TCP_ANSWERS_MAX = 4096,
+    /* Maximum number of SRV records in a response over TCP. */
     DNS_TCP_SRV_ANSWERS_MAX = 1024,
-    DNS_TCP_BYTES_MAX = 65523, /* Consul's: 64 KiB less some overhead */
-    DNS_SLACK_BYTES = 7,       /* that Consul leaves of what a UDP client takes */
+    /* Maximum size of a service response over TCP, as in Consul: 64 KiB less some overhead. */
+    DNS_TCP_BYTES_MAX = 65523,
+    DNS_SLACK_BYTES = 7, /* Consul leaves this many bytes of a UDP client's limit unused. */
 };
 
-/* Which addresses a question takes. */
+/* The address families that a query accepts. */
 enum dns_accept { DNS_ACCEPT_V4, DNS_ACCEPT_V6, DNS_ACCEPT_ANY, DNS_ACCEPT_COUNT };
 
-/* Where an instance or a node is. */
+/* The address of an instance or node: an IP address, a host name or nothing. */
 struct dns_place {
     enum { DNS_PLACE_NONE, DNS_PLACE_IP, DNS_PLACE_HOST } kind;
-    bool own; /* not the node's plain address: SRV names it by its digits */
+    bool own; /* Not the node's main address, so an SRV record uses a hex .addr name for it. */
     struct dns_ip ip;
     struct slice host;
 };
@@ -145,22 +171,24 @@ struct dns_place {
 enum dns_check_state {
     DNS_CHECK_PASSING,
     DNS_CHECK_WARNING,
-    DNS_CHECK_ODD, /* free text */
+    DNS_CHECK_ODD, /* A nonstandard status text. */
     DNS_CHECK_CRITICAL,
 };
 
-/* What is worked out once for an instance that is kept. */
+/* Values that are precomputed for a cached instance. */
 struct dns_kept {
     struct dns_place places[DNS_ACCEPT_COUNT];
-    bool alone[DNS_ACCEPT_COUNT]; /* no other instance has its address, none a host name */
-    bool alone_srv;               /* no other is on the same node with its port and address */
-    struct dns_name *node_name;   /* NULL: its name is none in DNS */
-    struct dns_name *ip_name;     /* of the address taken for SRV; NULL: not needed */
+    /* No other instance has this address, and none uses a host name. */
+    bool alone[DNS_ACCEPT_COUNT];
+    bool alone_srv;             /* No other instance has the same node, port and address. */
+    struct dns_name *node_name; /* NULL if the node's name is not valid in DNS. */
+    struct dns_name *ip_name;   /* The .addr name used as SRV target, or NULL if none is needed. */
 };
 
-/* One instance. Slices are the transaction's, or the cache's with `kept` set. */
+/* A service instance. Its slices borrow from the cache if `kept` is set, and otherwise from the
+ * transaction. */
 struct dns_instance {
-    uint32_t node_index; /* instances of one node share it, within one service */
+    uint32_t node_index; /* Equal for the instances of a service that are on the same node. */
     uint32_t port;
     uint32_t weight;
     enum dns_check_state state;
@@ -171,17 +199,19 @@ struct dns_instance {
     struct strings node_meta;
     struct slice address;
     struct strings tagged;
-    struct dns_kept *kept; /* NULL: read for this question */
+    struct dns_kept *kept; /* NULL if the instance was read from the store for this query. */
 };
 
-/* Instances of services, decoded, valid as long as the service stays as it is: the catalog's
- * indexes tell. Changes of checks are followed node by node. One thread's alone. */
+/* Each thread has a cache of decoded service instances. The catalog's indexes show whether a cached
+ * service is still valid. When only checks have changed, just the affected nodes are read again. */
 enum {
+    /* Maximum number of services in a DNS thread's cache. */
     DNS_CACHE_SERVICES_MAX = 512,
-    DNS_CACHE_SLOTS = 2 * DNS_CACHE_SERVICES_MAX, /* a power of two */
+    DNS_CACHE_SLOTS = 2 * DNS_CACHE_SERVICES_MAX, /* Must be a power of two. */
     DNS_CACHE_BYTES = 16 << 20,
-    DNS_CACHE_KEYS = 1 << 17,    /* twice the instances that there is room for; a power of two */
-    DNS_REVERSE_SLOTS = 1 << 14, /* a power of two */
+    /* At least twice the number of instances that fit in the cache; a power of two. */
+    DNS_CACHE_KEYS = 1 << 17,
+    DNS_REVERSE_SLOTS = 1 << 14, /* Must be a power of two. */
 };
 
 /* The indexes of the catalog's tables. */
@@ -190,22 +220,23 @@ struct dns_versions {
 };
 
 struct dns_cache_slot {
-    uint64_t generation; /* in use if this is the cache's */
+    uint64_t generation; /* The slot is in use if this equals the cache's generation. */
     uint32_t hash;
     struct slice service;
-    bool refused;                   /* there was no room */
-    struct dns_instance *instances; /* NULL: not kept so far */
-    size_t instance_count;          /* 0: they must be counted anew */
-    struct dns_versions versions;   /* for which all this is known to hold */
-    struct dns_instance **healthy;  /* those of them that may be told */
+    bool refused;                   /* The instances did not fit in the cache. */
+    struct dns_instance *instances; /* NULL if the instances are not cached yet. */
+    size_t instance_count;          /* 0 if the instances must be counted again. */
+    struct dns_versions versions;   /* The catalog indexes for which this slot is valid. */
+    struct dns_instance **healthy;  /* The instances that are healthy enough to be returned. */
     size_t healthy_count;
-    uint64_t index; /* of the service, when they were read */
-    size_t bytes;   /* that they take of the arena */
+    uint64_t index; /* The service's index when the instances were read. */
+    size_t bytes;   /* Arena space used by the instances. */
 };
 
-/* What an address is called: the first node that has it, or else the first service. */
+/* A cached reverse lookup: the name of the first node with this address, or else of the first
+ * service. */
 struct dns_reverse {
-    struct dns_reverse *next; /* with the same hash */
+    struct dns_reverse *next; /* The next entry in the same bucket. */
     struct dns_ip ip;
     struct dns_name *name;
 };
@@ -213,14 +244,15 @@ struct dns_reverse {
 struct dns_cache {
     uint64_t generation;
     struct dns_versions versions;
-    uint64_t txn_id; /* in which they were read */
+    uint64_t txn_id; /* The store_read_id at which `versions` was read. */
     size_t slot_count;
     size_t arena_used;
-    size_t arena_dropped; /* of that: instances that are kept no more */
+    size_t arena_dropped; /* The part of arena_used that holds invalidated instances. */
     struct dns_cache_slot slots[DNS_CACHE_SLOTS];
-    uint32_t keys[DNS_CACHE_KEYS]; /* while instances are compared: index + 1 */
+    /* Hash table for finding duplicate instances; holds index + 1. */
+    uint32_t keys[DNS_CACHE_KEYS];
     enum { DNS_REVERSE_UNASKED, DNS_REVERSE_ASKED, DNS_REVERSE_KEPT, DNS_REVERSE_REFUSED } reverse;
-    struct dns_reverse *reverse_slots[DNS_REVERSE_SLOTS]; /* of addresses, if KEPT */
+    struct dns_reverse *reverse_slots[DNS_REVERSE_SLOTS]; /* Valid in state DNS_REVERSE_KEPT. */
     _Alignas(16) uint8_t arena[DNS_CACHE_BYTES];
 };
 
@@ -229,28 +261,28 @@ struct dns_bad_check {
     enum dns_check_state state;
 };
 
-/* What the recursors said about a name outside the domain. Borrowed throughout. */
+/* A recursor's response for a name outside the domain. All pointers are borrowed. */
 struct dns_chased {
-    const uint8_t *name; /* wire form, the root included */
+    const uint8_t *name; /* In wire format, including the root. */
     size_t name_size;
-    const uint8_t *answer; /* a whole message, as it came; NULL: nothing came */
+    const uint8_t *answer; /* The complete response, or NULL if none arrived. */
     size_t answer_size;
 };
 
-/* A name outside the domain that an answer leads to. */
+/* A name outside the domain that must be resolved to complete a response. */
 struct dns_wanted {
     uint8_t size;
     uint8_t wire[DNS_NAME_BYTES_MAX];
 };
 
-enum { DNS_ASKED_SLOTS = 4096 /* a power of two */ };
+enum { DNS_ASKED_SLOTS = 4096 /* Must be a power of two. */ };
 
-/* What a resolver needs to answer from a mirror. */
+/* The state that a resolver needs to answer from a mirror. */
 struct dns_mirror_view {
-    const struct dns_mirror *mirror; /* NULL: the store has the whole catalog */
-    _Atomic uint32_t *asked;         /* by the subject's hash: second of the last question */
-    uint32_t now_s;                  /* by CLOCK_MONOTONIC */
-    /* The first subject that the last answer lacked. */
+    const struct dns_mirror *mirror; /* NULL if the store has the whole catalog. */
+    _Atomic uint32_t *asked; /* Time of each entry's last query, indexed by dns_mirror_slot. */
+    uint32_t now_s;          /* The current time, from CLOCK_MONOTONIC. */
+    /* The first mirror entry that was missing for the last response. */
     bool missing;
     enum dns_mirror_kind kind;
     size_t name_size;
@@ -258,41 +290,43 @@ struct dns_mirror_view {
 };
 
 struct dns_slot {
-    uint64_t message; /* in use if this message's */
+    uint64_t message; /* The slot is in use if this equals dns_resolver.message. */
     uint32_t hash;
-    struct dns_name *name; /* name table */
-    const uint8_t *key;    /* seen table */
+    struct dns_name *name; /* Used in the `names` table. */
+    const uint8_t *key;    /* Used in the `seen` table. */
     size_t key_size;
 };
 
 struct dns_resolver {
-    /* Of the call. */
+    /* The arguments of the current call. */
     struct dns_zone *zone;
-    struct store_txn *txn; /* NULL: the store cannot be read; everything is SERVFAIL */
+    /* NULL if the store is unavailable; queries that need it get SERVFAIL. */
+    struct store_txn *txn;
     uint64_t now_s;
     uint64_t *random;
     bool tcp;
-    bool failed; /* reading the store failed */
+    bool failed; /* The lookup failed, so the response is SERVFAIL. */
     struct dns_query query;
     struct dns_target target;
     struct dns_name question_name;
     enum dns_rcode rcode;
-    uint16_t flags; /* AA, RA, TC of the answer */
+    uint16_t flags; /* The response's AA, RA and TC flags. */
     bool edns_echo;
-    bool from_store; /* what the answer says depends on the store */
+    bool from_store; /* The response depends on the store. */
 
-    /* What the answer lacks. It is an answer all the same, for when no recursor helps. */
-    bool forward; /* the whole question is one for the recursors */
+    /* What the recursors should be asked. The response is still usable if none of them replies. */
+    bool forward; /* The whole query should be forwarded. */
     size_t wanted_count;
     struct dns_wanted wanted[DNS_CHASED_MAX];
-    /* Set by the caller between calls: names that are known by now. */
+    /* The recursors' responses. The caller sets these before it resolves the query again. */
     const struct dns_chased *chased;
     size_t chased_count;
-    struct dns_cache *cache;     /* NULL: none; the caller's, renewed for the transaction */
-    struct dns_mirror_view view; /* the caller's, but for what is missing */
+    struct dns_cache *cache; /* Optional. The caller owns it and calls dns_cache_renew. */
+    /* Set up by the caller; the resolver fills in the missing entry. */
+    struct dns_mirror_view view;
 
-    /* Count answers, and times that one is written or measured; what belongs to an older one is
-     * void without being cleared. */
+    /* `message` counts responses, and `pass` counts attempts to write or measure one. Data tagged
+     * with an older number is ignored, so it never has to be cleared. */
     uint64_t message;
     uint64_t pass;
 
@@ -301,19 +335,21 @@ struct dns_resolver {
     size_t authority_count;
     size_t additional_count;
     size_t instance_count;
-    size_t look_count;   /* instances looked at behind names, see DNS_CHAIN_LOOKS_MAX */
-    uint32_t list_count; /* of addresses, each without repetition, behind names */
+    size_t look_count; /* Instances examined for CNAME chains; see DNS_CHAIN_LOOKS_MAX. */
+    /* Number of address lists in CNAME chains; each is deduplicated separately. */
+    uint32_t list_count;
     size_t arena_used;
     size_t bad_check_count;
-    bool service_answer; /* the answer limits of services apply */
-    bool clipped;        /* more answers exist than were made */
+    bool service_answer; /* The limits for service responses apply. */
+    bool clipped;        /* Some answers were omitted for lack of space. */
 
-    uint32_t sums[DNS_ANSWERS_MAX + 1]; /* see dns_message.c */
+    uint32_t sums[DNS_ANSWERS_MAX + 1]; /* Response size by number of answers; see sums_make. */
     struct dns_record answers[DNS_ANSWERS_MAX];
     struct dns_record glue[DNS_GLUE_MAX];
     struct dns_record authority[DNS_AUTHORITY_MAX];
     struct dns_record additional[DNS_ADDITIONAL_MAX];
-    struct dns_instance *list[DNS_INSTANCES_MAX]; /* healthy ones, in random order */
+    /* The healthy instances, shuffled as they are drawn. */
+    struct dns_instance *list[DNS_INSTANCES_MAX];
     struct dns_instance instances[DNS_INSTANCES_MAX];
     struct dns_bad_check bad_checks[DNS_NODE_CHECKS_MAX];
     struct dns_slot names[DNS_NAME_SLOTS];
@@ -321,159 +357,218 @@ struct dns_resolver {
     _Alignas(16) uint8_t arena[DNS_ARENA_BYTES];
 };
 
-/* Returns owned; NULL when out of memory. Only memory: what it works on comes with each call. */
+/* Allocates a resolver, which the caller frees with dns_resolver_free. It is only working memory;
+ * the zone and transaction are passed to each call. Returns NULL if memory runs out. */
 struct dns_resolver *dns_resolver_new(void);
+/* Frees a resolver, but not its cache. Accepts NULL. */
 void dns_resolver_free(struct dns_resolver *resolver);
 
-/* As dns_answer in dns.h, in a resolver's memory. */
+/* Like dns_answer in dns.h, but uses an existing resolver and zone, and does not allocate.
+ * Afterwards `forward`, `wanted` and `view.missing` say what the response still lacks. */
 size_t dns_resolver_answer(struct dns_resolver *resolver, struct dns_zone *zone,
                            struct store_txn *txn, const void *query, size_t query_size, bool tcp,
                            uint64_t now_s, uint64_t *random, void *out, size_t out_bytes);
 
-/* dns_cache.c */
+/* --- dns_cache.c --- */
 
-struct dns_cache *dns_cache_new(void); /* returns owned; NULL when out of memory */
+/* Allocates an empty cache, which the caller frees with dns_cache_free. Returns NULL if memory runs
+ * out. */
+struct dns_cache *dns_cache_new(void);
+/* Frees a cache. Accepts NULL. */
 void dns_cache_free(struct dns_cache *cache);
-/* Before the first question in a transaction: forgets what the catalog has changed since. */
+/* Checks the cache against the catalog's current indexes. Call it before the first query in each
+ * transaction. */
 void dns_cache_renew(struct dns_cache *cache, struct store_txn *txn);
-/* When the zone changes: kept names end in its names. */
+/* Empties the cache. Call it when the zone changes, because cached names point into the zone. */
 void dns_cache_flush(struct dns_cache *cache);
-/* The instances of a service, if they are kept or can be by now; valid until the catalog changes.
- * NULL: the store is to be read. */
+/* Returns the cached instances of a service, loading them first if the service was queried before.
+ * The result is valid until the next dns_cache_renew or dns_cache_flush. Returns NULL if the caller
+ * must read the store instead. */
 const struct dns_cache_slot *dns_cache_get(struct dns_cache *cache, struct dns_resolver *r,
                                            struct slice service);
-/* Notes that the service was asked for and has `count` instances. Names that nothing is called by
- * are not noted: anybody may ask for those. */
+/* Records that a service with `count` instances was queried, so that the next query caches it.
+ * Names without instances are not recorded, because clients can invent any number of those. */
 void dns_cache_note(struct dns_cache *cache, struct slice service, size_t count);
 
-void *dns_cache_take(struct dns_cache *cache, size_t size); /* NULL when it is full */
-/* "a.b" below parent, in *out; NULL there when that is no name in DNS. False when it is full. */
+/* Allocates `size` bytes that are valid until the cache is flushed. Returns NULL if the cache is
+ * full. */
+void *dns_cache_take(struct dns_cache *cache, size_t size);
+/* Creates the name `text` under `parent` in the cache's memory. Sets *out to NULL if that is not a
+ * valid DNS name. Returns false if the cache is full. */
 bool dns_cache_name(struct dns_cache *cache, struct slice text, struct dns_name *parent,
                     struct dns_name **out);
 
-/* dns_mirror_view.c */
+/* --- dns_mirror_view.c --- */
 /* Returns the index in dns_mirror_view.asked that holds the last use of a mirror entry. */
 size_t dns_mirror_slot(enum dns_mirror_kind kind, struct slice name);
 
-/* Notes for the mirror that the subject is asked for. */
+/* Records the time at which a mirror entry was queried, so that the mirror keeps it. Does nothing
+ * without a mirror. */
 void dns_mirror_note(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name);
-/* Whether the store can tell what there is of the subject. If not, it is noted as missing, and the
- * answer has failed, but for addresses: others may know those. */
+/* Returns true if the store is not a mirror, or has the entry. In the latter case it fills in
+ * `out`, which may be NULL. Otherwise it records the entry as missing and fails the response. A
+ * missing address does not fail the response, because a recursor may know it. */
 bool dns_mirror_has(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name,
                     struct dns_mirrored *out);
 
-/* dns_instance.c */
+/* --- dns_instance.c --- */
 
-/* Reads the instances of a service one by one, their health with them. Ends with catalog_scan_end.
- */
+/* An iterator over the instances of a service and their health. */
 struct dns_reading {
     struct catalog_scan scan;
-    struct slice node_name; /* of the instance before */
+    struct slice node_name; /* The node of the previous instance. */
     uint32_t node_count;
     enum dns_check_state node_state;
 };
 
+/* Begins reading the instances of a service. On success, the caller must call catalog_scan_end on
+ * reading->scan. Returns 0 or a store error. */
 int dns_reading_begin(struct dns_reading *reading, struct dns_resolver *r, struct slice service);
+/* Reads the next instance that the DNS token may see. `out` borrows from the transaction. Returns
+ * STORE_ENOTFOUND at the end. */
 int dns_reading_next(struct dns_reading *reading, struct dns_resolver *r, struct dns_instance *out);
-/* Notes a failed read; true when `rc` says that something was read. */
+/* Returns true if `rc` is 0. Any store error other than STORE_ENOTFOUND also fails the response. */
 bool dns_store_read_ok(struct dns_resolver *r, int rc);
-/* False, and the answer fails: nobody knows the token of DNS. */
+/* Returns true if ACLs are disabled or the DNS token is known. Otherwise it fails the response. */
 bool dns_token_ok(struct dns_resolver *r);
-/* Whether questions are answered with it, as the zone has it. */
+/* Returns true if the instance may be returned: it is not critical and, with only_passing, it is
+ * passing. */
 bool dns_instance_is_healthy(const struct dns_resolver *r, const struct dns_instance *instance);
+/* Returns the address families that a query of this type accepts. */
 enum dns_accept dns_accept_of(uint16_t type);
-/* Consul's choice: lan_ipv6 before lan_ipv4 before the plain address, as far as they are taken.
- * `stride` strings make one tagged address. */
+/* Chooses an address as Consul does: lan_ipv6, then lan_ipv4, then the plain address, skipping
+ * those of a family that is not accepted. `stride` is the number of strings per entry in `tagged`.
+ * The result borrows from the arguments, and is empty if no address qualifies. */
 struct slice dns_address_choose(struct slice plain, struct strings tagged, size_t stride,
                                 enum dns_accept accept);
+/* Chooses and parses a node's address. A host name in the result borrows from the arguments. */
 struct dns_place dns_node_place(struct slice address, struct strings tagged,
                                 enum dns_accept accept);
-/* Where the instance is, whatever name was asked for. */
+/* Chooses and parses an instance's address. An instance without its own address uses that of its
+ * node. A host name in the result borrows from the instance. */
 struct dns_place dns_instance_place_plain(const struct dns_instance *instance,
                                           enum dns_accept accept);
-/* `wire` is the name asked for; `scratch` may hold the result. */
+/* Like dns_instance_place_plain, for a query of `type` for the name `wire`. If the instance's
+ * address is the queried name itself, its node's IP address is used instead. The result points to
+ * `scratch` or into the cache. */
 const struct dns_place *dns_instance_place(const struct dns_instance *instance, uint16_t type,
                                            const uint8_t *wire, size_t wire_size,
                                            struct dns_place *scratch);
-/* What tells SRV records apart: node, port, address. Returns its size. */
+/* Maximum size of the key that identifies an SRV record. */
 enum { DNS_SRV_KEY_BYTES_MAX = 288 };
+/* Writes the key by which duplicate SRV records are detected (node, port and address), and returns
+ * its size. */
 size_t dns_instance_srv_key(const struct dns_instance *instance,
                             uint8_t key[DNS_SRV_KEY_BYTES_MAX]);
-/* NULL when it is no name. */
+/* Returns the DNS name of the instance's node, which is valid for the current response. Returns
+ * NULL if the name is invalid or memory runs out. */
 struct dns_name *dns_instance_node_name(struct dns_resolver *r,
                                         const struct dns_instance *instance);
+/* Like dns_name_from_ip, but uses the instance's cached name if it has one. */
 struct dns_name *dns_instance_ip_name(struct dns_resolver *r, const struct dns_instance *instance,
                                       const struct dns_ip *ip);
-/* Appends the healthy instances of a service to the resolver's list; returns how many. */
+/* Appends the healthy instances of a service to r->list, and returns their number. A nonempty `tag`
+ * selects only instances with that tag. Errors set r->failed. */
 size_t dns_instances_collect(struct dns_resolver *r, struct slice service, struct slice tag);
-/* The next instance in random order: Fisher and Yates' shuffle, one step each time, so that nobody
- * shuffles what does not fit into the answer. */
+/* Returns the instance at position `index` in a random order of the `count` instances that start at
+ * r->list[first]. Call it with index 0, 1, 2 and so on. Each call performs one step of a
+ * Fisher-Yates shuffle, so no time is spent on instances that do not fit in the response. */
 const struct dns_instance *dns_instances_draw(struct dns_resolver *r, size_t first, size_t index,
                                               size_t count);
 
-/* dns_chain.c */
+/* --- dns_chain.c --- */
 
-/* What the name `text` leads to, inside the domain step by step, then as the recursors say. With
- * `in_service` a service asks, whose TTL all records get. `records` has room for
- * DNS_CHAIN_RECORDS_MAX. */
+/* Resolves the host name `text`, first within the domain and then through the recursors' responses.
+ * Writes the resulting records to `records`, which must hold DNS_CHAIN_RECORDS_MAX, and returns
+ * their number. If `in_service` is true, the name is a service's address and all records get the
+ * service's `ttl_s`. */
 size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_service, uint32_t ttl_s,
                         struct dns_record *records);
 
-/* dns_lookup.c: each fills the resolver's sections. */
+/* --- dns_lookup.c --- */
+/* Fills in the response to a service query. Sets NXDOMAIN if the service has no healthy
+ * instance. */
 void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target);
+/* Fills in the response to a node query. Sets NXDOMAIN if the node does not exist. */
 void dns_lookup_node(struct dns_resolver *r, const struct dns_target *target);
+/* Fills in the response to a query for a hex .addr name. */
 void dns_lookup_address(struct dns_resolver *r, const struct dns_target *target);
-/* The node that is asked for; false: there is none. Valid as long as the transaction. */
+/* Looks up the queried node. `out` borrows from the transaction. Returns false if the node does not
+ * exist, the DNS token may not see it, or the lookup fails. */
 bool dns_node_find(struct dns_resolver *r, const struct dns_target *target,
                    struct catalog_node *out);
-/* NS records of the zone into `records`, at most DNS_NAME_SERVERS_MAX; their addresses into the
- * additional section. */
+/* Writes up to DNS_NAME_SERVERS_MAX NS records for healthy servers to `records`, and returns their
+ * number. Adds the servers' addresses to the additional section. */
 size_t dns_lookup_name_servers(struct dns_resolver *r, struct dns_record *records);
 
-/* dns_reverse.c: the same for what an address is called; false when it is nobody's. */
+/* --- dns_reverse.c ---
+ *
+ * Fills in the response to a reverse lookup. Returns false if no node or service has the
+ * address. */
 bool dns_lookup_reverse(struct dns_resolver *r);
 
-/* dns_record.c: the pieces. */
-void *dns_arena_take(struct dns_resolver *r, size_t size); /* NULL when used up */
-/* A name made of labels below a parent; the same labels and parent give the same object, so that
- * it is written once. NULL when memory is used up or the name too long. */
+/* --- dns_record.c --- */
+/* Allocates `size` bytes that are valid for the current response. Returns NULL if the arena is
+ * full. */
+void *dns_arena_take(struct dns_resolver *r, size_t size);
+/* Returns the name that consists of a copy of `labels` under `parent`, valid for the current
+ * response. Equal arguments yield the same object, which makes compression work. Returns NULL if
+ * the arena is full or the name is too long. */
 struct dns_name *dns_name_make(struct dns_resolver *r, const uint8_t *labels, size_t size,
                                struct dns_name *parent);
-/* "a.b" below parent (NULL: the root; then the zone's names are shared if the text ends in one). */
+/* Like dns_name_make, but takes text such as "a.b". If `parent` is NULL, the text is absolute, and
+ * a suffix that matches one of the zone's names is shared with it. Also returns NULL for an invalid
+ * name. */
 struct dns_name *dns_name_from_text(struct dns_resolver *r, struct slice text,
                                     struct dns_name *parent);
-/* "\10" "0a000001", the label of an address; returns its size. */
-enum { DNS_IP_LABEL_BYTES_MAX = 33 }; /* the length and two digits for each byte */
+/* Maximum size of an address label: the length byte and two digits per address byte. */
+enum { DNS_IP_LABEL_BYTES_MAX = 33 };
+/* Writes an address as a length-prefixed label of hex digits, such as 0a000001, and returns its
+ * size. */
 size_t dns_ip_label(const struct dns_ip *ip, uint8_t label[DNS_IP_LABEL_BYTES_MAX]);
-/* hex.addr.dc.domain */
+/* Returns the name <hex>.addr.<dc>.<domain> for an address, or NULL as dns_name_make does. */
 struct dns_name *dns_name_from_ip(struct dns_resolver *r, const struct dns_ip *ip);
+/* Returns a non-cryptographic hash for in-memory tables. */
 uint32_t dns_hash(const void *bytes, size_t size);
-/* True if these bytes were not marked before in this message. */
+/* Returns true the first time that `key` is passed for the current response. Returns false for a
+ * repeated key, or if memory runs out. */
 bool dns_seen_first(struct dns_resolver *r, const void *key, size_t size);
-/* The same for an address in one list of the answer: 0 is the answer itself, others are numbered by
- * `list_count`. */
+/* Like dns_seen_first, for an address within one list. List 0 is the answer section, and lists in
+ * CNAME chains are numbered with `list_count`. */
 bool dns_seen_address_first(struct dns_resolver *r, uint32_t list, const struct dns_ip *ip);
+/* Returns an A or AAAA record, depending on the family of `ip`. */
 struct dns_record dns_record_address(struct dns_name *owner, uint32_t ttl_s,
                                      const struct dns_ip *ip);
-/* The record of a name that carries an address; false when its digits are none. */
+/* Builds the address record for the hex digits of an .addr name. Returns false unless they are 8 or
+ * 32 hex digits. */
 bool dns_record_from_digits(struct dns_resolver *r, struct slice digits, struct dns_name *owner,
                             struct dns_record *out);
+/* Returns the zone's SOA record, with the current time as its serial. */
 struct dns_record dns_record_soa(struct dns_resolver *r);
+/* Like dns_record_address, but writes only the needed fields of `out`, which is faster. */
 void dns_record_set_address(struct dns_record *out, struct dns_name *owner, uint32_t ttl_s,
                             const struct dns_ip *ip);
+/* Copies a record to the answer section, or sets r->clipped if that is full. */
 void dns_add_answer(struct dns_resolver *r, const struct dns_record *record);
+/* Copies a record to the authority section, which must not be full. */
 void dns_add_authority(struct dns_resolver *r, const struct dns_record *record);
+/* Copies a record to the additional section, or drops it if that is full. */
 void dns_add_additional(struct dns_resolver *r, const struct dns_record *record);
-/* A number below `bound`, which is not 0. */
+/* Returns a pseudo-random number below `bound`, which must be between 1 and UINT32_MAX. */
 size_t dns_random_below(struct dns_resolver *r, size_t bound);
 
-/* dns_chase.c: the records that the recursors gave for a name outside the domain, at most
- * `records_max`; a name not asked so far is noted as wanted. With `addresses_only` only CNAME, A
- * and AAAA are taken. */
+/* --- dns_chase.c ---
+ *
+ * Writes up to `records_max` records from a recursor's response for an external name to `records`,
+ * and returns their number. If the name has not been resolved yet, adds it to r->wanted and returns
+ * 0. With `addresses_only`, only CNAME, A and AAAA records are used. */
 size_t dns_chase(struct dns_resolver *r, const struct dns_name_text *name, bool addresses_only,
                  struct dns_record *records, size_t records_max);
 
-/* dns_message.c: writes the sections, shortened to what the client takes; returns the size. */
+/* --- dns_message.c ---
+ *
+ * Writes the response to `out`, shortened to the client's size limit. Returns its size, or 0 if
+ * `out_bytes` is too small. */
 size_t dns_message_write(struct dns_resolver *r, void *out, size_t out_bytes);
 
 #endif

@@ -1,5 +1,5 @@
-/* Names of addresses (NOTES-dns-cli, section 5): the first node that has one, else the first
- * service of which it is the own address. */
+/* Reverse lookups (NOTES-dns-cli, section 5). An address resolves to the first node that has it, or
+ * else to the first service that has it as its own address. */
 
 #include <arpa/inet.h>
 #include <string.h>
@@ -57,9 +57,9 @@ static struct dns_name *reverse_read_services(struct dns_resolver *r, const stru
     return found;
 }
 
-/* --- kept --- */
+/* --- from the cache --- */
 
-/* The entry of an address, or the end of the list where it is to be put. */
+/* Returns the link to the address's entry, or the NULL link at the end of its bucket. */
 static struct dns_reverse **reverse_find(struct dns_cache *cache, const struct dns_ip *ip)
 {
     struct dns_reverse **at =
@@ -72,7 +72,7 @@ static struct dns_reverse **reverse_find(struct dns_cache *cache, const struct d
     return at;
 }
 
-/* Notes what has this address, unless something before has it; false when memory is used up. */
+/* Caches the name for an address, unless it already has one. Returns false if the cache is full. */
 static bool reverse_keep(struct dns_cache *cache, struct slice address, struct slice text,
                          struct dns_name *parent)
 {
@@ -90,7 +90,7 @@ static bool reverse_keep(struct dns_cache *cache, struct slice address, struct s
     if (!dns_cache_name(cache, text, parent, &name)) {
         return false;
     }
-    if (name == NULL) { /* What is no name in DNS does not stand before others. */
+    if (name == NULL) { /* Skip an invalid DNS name, so that a later one can be used. */
         return true;
     }
     struct dns_reverse *entry = dns_cache_take(cache, sizeof(*entry));
@@ -143,8 +143,9 @@ static bool reverse_keep_services(struct dns_cache *cache, struct dns_resolver *
     return rc == STORE_ENOTFOUND;
 }
 
-/* The second question about any address, in one state of the catalog, makes all be kept: one that
- * is nobody's costs a look at every node and service otherwise. */
+/* Returns true if reverse lookups can be answered from the cache. All addresses are cached on the
+ * second reverse query since the catalog last changed. Without the cache, each unknown address
+ * costs a scan of all nodes and services. */
 static bool reverse_is_kept(struct dns_cache *cache, struct dns_resolver *r)
 {
     const size_t arena_used = cache->arena_used;
@@ -170,9 +171,9 @@ static bool reverse_is_kept(struct dns_cache *cache, struct dns_resolver *r)
     return false;
 }
 
-/* --- answers --- */
+/* --- responses --- */
 
-/* Others have looked through the whole catalog for it. */
+/* Looks up an address in the mirror, whose address table covers the whole catalog. */
 static struct dns_name *reverse_mirrored(struct dns_resolver *r, const struct dns_ip *ip)
 {
     char text[INET6_ADDRSTRLEN];

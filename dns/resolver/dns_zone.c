@@ -1,4 +1,4 @@
-/* The configuration made ready: copied, lower-cased, its names in wire form. */
+/* Builds a zone: a copy of the configuration, with its names in lower-case wire format. */
 
 #include <arpa/inet.h>
 #include <assert.h>
@@ -9,7 +9,7 @@
 
 #include "dns/resolver/dns_resolver.h"
 
-/* Strings are copied one behind the other into one block; with `at` NULL their room is counted. */
+/* Copies strings consecutively into one block. If `at` is NULL, it only adds up their sizes. */
 struct string_copier {
     char *at;
     size_t size;
@@ -50,7 +50,7 @@ static bool text_is_root(const char *text)
     return text[0] == '\0' || strcmp(text, ".") == 0;
 }
 
-/* Lower-case labels of a domain; false when it is no name. */
+/* Converts a domain to lower-case wire format. Returns false if it is not a valid name. */
 static bool suffix_from_text(const char *text, struct dns_suffix *out)
 {
     const size_t size =
@@ -73,7 +73,8 @@ static struct dns_name zone_name(const char *labels, struct dns_name *parent)
         .labels = (const uint8_t *)labels, .size = (uint16_t)strlen(labels), .parent = parent};
 }
 
-/* A name of full length has no room for labels below it: such are never written. */
+/* Stores a contiguous copy of the name in `flat`. A name that does not fit is skipped; no name
+ * under it can be valid, so it is never written. */
 static void zone_flatten(struct dns_name *name, uint8_t flat[DNS_NAME_BYTES_MAX])
 {
     struct dns_writer writer = {.data = flat, .limit = DNS_NAME_BYTES_MAX};
@@ -120,12 +121,14 @@ static bool zone_names(struct dns_zone *zone)
     zone_flatten(&zone->addr_name, zone->addr_flat);
     zone->server_name = zone_name("\2ns", &zone->domain_name);
     zone->mailbox_name = zone_name("\12hostmaster", &zone->domain_name);
-    return dns_name_size(&zone->mailbox_name) <= DNS_NAME_BYTES_MAX; /* Each SOA has it. */
+    /* Every SOA record needs it. */
+    return dns_name_size(&zone->mailbox_name) <= DNS_NAME_BYTES_MAX;
 }
 
+/* A recursor's default port, and the buffer size for its address as text. */
 enum { RECURSOR_PORT_DEFAULT = 53, RECURSOR_TEXT_BYTES_MAX = 64 };
 
-/* "ip", "ip:port", "[ip6]:port". */
+/* Parses "ip", "ip:port" or "[ip6]:port". Returns false for anything else. */
 static bool recursor_parse(const char *text, struct dns_recursor *out)
 {
     char host[RECURSOR_TEXT_BYTES_MAX];
@@ -212,7 +215,7 @@ void dns_zone_free(struct dns_zone *zone)
 uint32_t dns_zone_service_ttl_s(const struct dns_zone *zone, struct slice service)
 {
     uint32_t ttl_s = 0;
-    size_t longest = 0; /* bytes of the pattern that matched, its star included */
+    size_t longest = 0; /* Length of the best matching pattern, including its '*'. */
 
     for (size_t i = 0; i < zone->config.service_ttl_count; i++) {
         const struct dns_service_ttl *entry = &zone->config.service_ttls[i];

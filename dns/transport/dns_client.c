@@ -1,4 +1,4 @@
-/* Clients whose answers come later. */
+/* Saves the sender of a query that has to wait, and sends it the response later. */
 
 #include <assert.h>
 #include <string.h>
@@ -84,7 +84,7 @@ void dns_client_answer(struct dns_worker *worker, struct dns_client *client,
     worker->confirming = false;
     if (answer_size > 0) {
         dns_client_send(worker, client, answer_size);
-    } else { /* Something else is asked now, and keeps the client itself. */
+    } else { /* The query is waiting again, with its own copy of the client. */
         dns_client_drop(client);
     }
 }
@@ -110,6 +110,6 @@ void dns_client_send(struct dns_worker *worker, struct dns_client *client, size_
                             .msg_iovlen = 1};
 
     dns_udp_reuse_control(&answer, &query);
-    /* A datagram that cannot be sent is dropped, as the network may do, too. */
+    /* A datagram that cannot be sent is dropped, which UDP clients must expect anyway. */
     (void)sendmsg(client->udp_fd, &answer, MSG_DONTWAIT);
 }

@@ -1,5 +1,6 @@
-/* Queries that wait until the store has been brought up to date (allow_stale false, or older than
- * max_stale): the owner is asked once for all that wait, and each is answered anew after that. */
+/* Parks queries until the store has been brought up to date. This is needed if allow_stale is false
+ * or the store is older than max_stale. One confirmation serves all queries that are waiting, and
+ * each is then resolved again. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -9,23 +10,24 @@
 #include "dns/transport/dns_server_internal.h"
 
 struct parked {
-    uint64_t ticket; /* what must be confirmed for it; 0: free */
+    uint64_t ticket; /* The confirmation that the query waits for; 0 if the slot is free. */
     struct dns_client client;
     size_t size;
     uint8_t query[DNS_UDP_QUERY_BYTES_MAX];
 };
 
-/* A queue: tickets only grow, so what is confirmed is at its front. */
+/* A ring buffer of parked queries. Tickets only increase, so confirmed queries are always at the
+ * front. */
 struct dns_confirmer {
     size_t first, count;
-    uint32_t
-        client_hashes[DNS_PARKED_MAX]; /* apart from the queries, so that they are read at once */
+    /* Stored apart from the large entries of `parked` so that they can be scanned quickly. */
+    uint32_t client_hashes[DNS_PARKED_MAX];
     struct parked parked[DNS_PARKED_MAX];
 };
 
 struct dns_confirmer *dns_confirmer_new(void)
 {
-    return calloc(1, sizeof(struct dns_confirmer)); /* untouched pages cost nothing */
+    return calloc(1, sizeof(struct dns_confirmer)); /* Untouched pages cost nothing. */
 }
 
 void dns_confirmer_free(struct dns_confirmer *confirmer)
@@ -37,7 +39,7 @@ bool dns_confirm_is_needed(const struct dns_worker *worker)
 {
     const struct dns_config *config = &worker->zone->config;
 
-    if (worker->confirming) { /* It has just been done. */
+    if (worker->confirming) { /* This query has already waited for a confirmation. */
         return false;
     }
     return config->confirm_always ||
@@ -77,7 +79,8 @@ bool dns_confirm_begin(struct dns_worker *worker, const struct dns_asker *asker,
     dns_client_keep(&parked->client, asker);
     parked->size = size;
     memcpy(parked->query, query, size);
-    /* Drawn before the owner is told: what it begins then is later than this query. */
+    /* Take the ticket before calling `confirm`, so that the confirmation starts after this query
+     * arrived. */
     parked->ticket = atomic_fetch_add(&server->confirm_wanted, 1) + 1;
     server->confirm(server->context);
     return true;
@@ -88,7 +91,8 @@ void dns_confirm_serve(struct dns_worker *worker)
     struct dns_server *server = worker->server;
     struct dns_confirmer *confirmer = worker->confirmer;
 
-    /* Good before done: what is done but not good has failed. */
+    /* Load `done` first. The writer stores `good` first, so a ticket that is done but not good has
+     * really failed. */
     const uint64_t done = atomic_load(&server->confirm_done);
     const uint64_t good = atomic_load(&server->confirm_good);
 
@@ -125,7 +129,7 @@ void dns_confirm_drop(struct dns_worker *worker, const struct dns_conn *conn)
     }
 }
 
-/* --- the owner's side --- */
+/* --- functions for the agent --- */
 
 uint64_t dns_server_confirm_wanted(const struct dns_server *dns)
 {
@@ -137,7 +141,7 @@ void dns_server_wake(struct dns_server *server)
     const uint64_t one = 1;
 
     for (unsigned i = 0; i < server->worker_count; i++) {
-        /* A counter that is full has a wake-up in it already. */
+        /* The write fails only if the counter is full, and then a wake-up is already pending. */
         (void)!write(server->workers[i].notice.fd, &one, sizeof(one));
     }
 }
@@ -162,6 +166,6 @@ void dns_server_set_fresh(struct dns_server *dns, uint64_t at_ms)
     uint64_t before = atomic_load(&dns->fresh_ms);
 
     while (at_ms > before && !atomic_compare_exchange_weak(&dns->fresh_ms, &before, at_ms)) {
-        /* `before` was read again. */
+        /* The failed exchange has reloaded `before`. */
     }
 }

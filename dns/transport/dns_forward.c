@@ -1,6 +1,7 @@
-/* Questions that the recursors are asked: whole ones, passed on as they came, and those for names
- * that answers lead to. Who waits for them, which recursor is next, and within what bounds;
- * dns_upstream.c asks one recursor. */
+/* Manages the queries that wait for recursors. There are two kinds: client queries that are
+ * forwarded unchanged, and lookups of external host names that appear in our own responses
+ * ("chases"). This file enforces the limits and chooses the next recursor; dns_upstream.c talks to
+ * a single one. */
 
 #include <assert.h>
 #include <errno.h>
@@ -12,33 +13,34 @@
 
 #include "dns/transport/dns_server_internal.h"
 
+/* Maximum size of our query for an external host name: header, name, type and class. */
 enum { CHASE_QUERY_BYTES_MAX = 12 + DNS_NAME_BYTES_MAX + 4 };
 
 struct job;
 
-/* One question to the recursors, in their order. */
+/* One query to the recursors, which are tried in order. */
 struct forward {
-    struct dns_upstream upstream; /* waits while this is in the list by deadline */
+    struct dns_upstream upstream; /* In state WAITING while this is in the deadline list. */
     enum dns_upstream_kind kind;
     struct job *job;
     struct forward *next_free;
-    struct forward *sooner, *later; /* those under way, by deadline */
+    struct forward *sooner, *later; /* List of outstanding attempts, ordered by deadline. */
     uint64_t deadline_ms;
-    size_t recursor_tries; /* how many were given up */
-    uint8_t *answer;       /* owned; of a chase */
+    size_t recursor_tries; /* Number of recursors that have failed or were skipped. */
+    uint8_t *answer;       /* The response to a chase; owned. */
     size_t answer_size;
-    size_t chase_size; /* 0: the job's own query is asked */
+    size_t chase_size; /* 0 if the client's own query is forwarded. */
     uint8_t chase[CHASE_QUERY_BYTES_MAX];
 };
 
-/* A query that waits. */
+/* A client query that is waiting for recursors. */
 struct job {
     struct job *next_free;
     bool busy;
     struct dns_client client;
-    uint64_t seed;         /* the generator's state, so that the same answer is made again */
-    size_t answer_limit;   /* bytes that the client takes */
-    size_t recursor_first; /* who is asked first; then the next ones, round to the one before */
+    uint64_t seed;         /* The random state, saved so that the same response is built again. */
+    size_t answer_limit;   /* The largest UDP response that the client accepts. */
+    size_t recursor_first; /* Index of the first recursor to try; the others follow cyclically. */
     size_t forward_count;
     size_t waiting_count;
     struct forward *forwards[DNS_CHASED_MAX];
@@ -46,20 +48,22 @@ struct job {
     uint8_t query[DNS_UDP_QUERY_BYTES_MAX];
 };
 
-/* What is compared for each new job, apart from the jobs, so that it is read at once. */
+/* The fields that each new job is compared with. They are stored apart from the large jobs so that
+ * they can be scanned quickly. */
 struct job_key {
     uint32_t question_hash;
     uint32_t client_hash;
-    uint16_t id; /* sent to the recursor */
+    uint16_t id; /* The ID sent to the recursor. */
     bool busy;
 };
 
 struct dns_forwarder {
-    size_t job_count; /* jobs that were ever used; behind them memory is untouched */
+    size_t job_count; /* Number of jobs ever used. The memory of the rest is untouched. */
     size_t forward_count;
     struct job *free_jobs;
-    struct forward *free_forwards[DNS_UPSTREAM_KINDS + 1]; /* by kind of their channels */
-    size_t idle_channels;                                  /* of those that have one */
+    /* Free lists, indexed by the kind of channel. */
+    struct forward *free_forwards[DNS_UPSTREAM_KINDS + 1];
+    size_t idle_channels; /* Number of free forwards that have a channel. */
     struct forward *soonest, *latest;
     struct job_key keys[DNS_JOBS_MAX];
     struct job jobs[DNS_JOBS_MAX];
@@ -83,7 +87,7 @@ void dns_forwarder_free(struct dns_forwarder *forwarder)
     }
 }
 
-/* --- recursors that are ourselves --- */
+/* --- detecting recursors that are this server itself --- */
 
 static bool address_is_wildcard(const struct sockaddr_storage *address)
 {
@@ -101,7 +105,7 @@ static bool address_is_wildcard(const struct sockaddr_storage *address)
 
 static uint16_t address_port(const struct sockaddr_storage *address)
 {
-    struct sockaddr_in v4; /* The port stands at the same place in both families. */
+    struct sockaddr_in v4; /* The port is at the same offset in both families. */
 
     memcpy(&v4, address, sizeof(v4));
     return v4.sin_port;
@@ -123,7 +127,8 @@ static bool address_hosts_equal(const struct sockaddr_storage *a, const struct s
     return a4.sin_addr.s_addr == b4.sin_addr.s_addr;
 }
 
-/* Whether this machine has the address: only then a socket can be bound to it. */
+/* Returns true if the address belongs to this machine, which is tested by binding a socket to
+ * it. */
 static bool address_is_local(const struct dns_recursor *recursor)
 {
     struct sockaddr_storage address = recursor->address;
@@ -143,8 +148,8 @@ static bool address_is_local(const struct dns_recursor *recursor)
     return local;
 }
 
-/* Whether questions of the family reach the socket, which is bound to `own`: to "::" also those of
- * IPv4, as a rule. */
+/* Returns true if queries of this address family reach the socket that is bound to `own`. A socket
+ * on "::" also receives IPv4 unless IPV6_V6ONLY is set. */
 static bool socket_takes_family(int fd, const struct sockaddr_storage *own, int family)
 {
     int v6_only = 1;
@@ -202,7 +207,8 @@ static void forward_unlink(struct dns_forwarder *forwarder, struct forward *forw
     }
 }
 
-/* By deadline; all have the same time but across a reload, so this looks at one, as a rule. */
+/* Inserts an attempt into the deadline list. All attempts have the same timeout, except across a
+ * reload, so it normally goes at the end. */
 static void forward_link(struct dns_forwarder *forwarder, struct forward *forward)
 {
     struct forward *sooner = forwarder->latest;
@@ -225,7 +231,7 @@ static void forward_link(struct dns_forwarder *forwarder, struct forward *forwar
     }
 }
 
-/* Ends what is under way; what was answered stays. */
+/* Ends the current attempt, but keeps any response that was received. */
 static void forward_stop(struct dns_forwarder *forwarder, struct forward *forward)
 {
     if (forward->upstream.state != DNS_UPSTREAM_IDLE) {
@@ -244,7 +250,7 @@ static bool forward_attempt(struct dns_worker *worker, struct forward *forward,
                             chase ? forward->chase_size : forward->job->size);
 }
 
-/* Asks the next recursor that can be asked; false if none is left. */
+/* Sends the query to the next usable recursor. Returns false if none is left. */
 static bool forward_start(struct dns_worker *worker, struct forward *forward)
 {
     const struct dns_zone *zone = worker->zone;
@@ -274,7 +280,7 @@ static uint32_t hash_add(uint32_t hash, const void *data, size_t size)
 {
     const uint8_t *bytes = data;
 
-    for (size_t i = 0; i < size; i++) { /* FNV-1a: only to count what is alike */
+    for (size_t i = 0; i < size; i++) { /* Case-insensitive FNV-1a. */
         hash = (hash ^ (uint8_t)slice_lower((char)bytes[i])) * 0x01000193u;
     }
     return hash;
@@ -292,7 +298,8 @@ static struct job_key job_key(const struct dns_resolver *resolver, const struct 
     return key;
 }
 
-/* Whether there is room for one more of this kind, and it is not our own question come back. */
+/* Returns true if the per-client and per-question limits allow another job, and the query is not
+ * one of our own that has looped back. */
 static bool job_is_welcome(const struct dns_forwarder *forwarder, const struct job_key *key,
                            uint16_t query_id)
 {
@@ -340,7 +347,8 @@ static struct forward *forward_pop(struct dns_forwarder *forwarder, size_t kind)
     return forward;
 }
 
-/* At best one that has a channel of this kind. NULL when there is no room. */
+/* Takes a free forward, preferably one that has a channel of this kind. Returns NULL if all are in
+ * use. */
 static struct forward *forward_take(struct dns_forwarder *forwarder, enum dns_upstream_kind kind)
 {
     struct forward *forward = forward_pop(forwarder, kind);
@@ -367,8 +375,8 @@ static void forward_push(struct dns_forwarder *forwarder, struct forward *forwar
     forwarder->free_forwards[kind] = forward;
 }
 
-/* Its channel is kept, if need be instead of one of another kind: one is in use, others may not be.
- */
+/* Returns a forward to the free list. If too many channels are idle, it prefers to close one of
+ * another kind, because this kind is evidently in use. */
 static void forward_give_back(struct dns_forwarder *forwarder, struct forward *forward)
 {
     forward_stop(forwarder, forward);
@@ -390,7 +398,8 @@ static void forward_give_back(struct dns_forwarder *forwarder, struct forward *f
     forward_push(forwarder, forward);
 }
 
-/* Gives the job a question; false when there is no room. */
+/* Adds a chase for `wanted` to the job, or the client's own query if `wanted` is NULL. Returns
+ * false if no forward is free. */
 static bool job_add_forward(struct dns_forwarder *forwarder, struct job *job,
                             const struct dns_wanted *wanted)
 {
@@ -489,21 +498,20 @@ bool dns_forward_begin(struct dns_worker *worker, const struct dns_asker *asker,
     return true;
 }
 
-/* --- answers --- */
+/* --- responses --- */
 
-/* Sends the `size` bytes behind the first DNS_FRAME_BYTES of the worker's TCP buffer; the job is
- * over. */
+/* Sends the `size` bytes at worker->tcp_out + DNS_FRAME_BYTES to the client, and frees the job. */
 static void job_deliver(struct dns_worker *worker, struct job *job, size_t size)
 {
     struct dns_client client = job->client;
 
-    /* The job is free before its connection may be closed, which drops the jobs that it has. */
+    /* Free the job first, because sending may close the connection, which frees all of its jobs. */
     job->client.conn = NULL;
     job_free(worker->forwarder, job);
     dns_client_send(worker, &client, size);
 }
 
-/* Makes our own answer, with all that the recursors have told. */
+/* Resolves the query again, now with the recursors' responses, and sends the result. */
 static void job_answer(struct dns_worker *worker, struct job *job)
 {
     struct dns_resolver *resolver = worker->resolver;
@@ -529,7 +537,7 @@ static void job_answer(struct dns_worker *worker, struct job *job)
 
     resolver->chased = NULL;
     resolver->chased_count = 0;
-    assert(size > 0); /* The same query had an answer before. */
+    assert(size > 0); /* The same query produced a response before. */
     job_deliver(worker, job, size);
 }
 
@@ -542,8 +550,8 @@ static void job_end_wait(struct dns_worker *worker, struct job *job)
     }
 }
 
-/* Passes the message in the worker's TCP buffer on; only the id is the client's, and what is larger
- * than the client takes is cut to the question. */
+/* Passes the recursor's response in the worker's TCP buffer on to the client, with the client's ID.
+ * If it is too large for a UDP client, only the question is sent, with the TC flag. */
 static void job_pass_on(struct dns_worker *worker, struct job *job, size_t size,
                         size_t question_end)
 {
@@ -552,13 +560,14 @@ static void job_pass_on(struct dns_worker *worker, struct job *job, size_t size,
     memcpy(message, job->query, 2);
     if (job->client.conn == NULL && size > job->answer_limit) {
         message[2] |= DNS_FLAG_TC >> 8;
-        memset(message + 6, 0, 6); /* no records */
+        memset(message + 6, 0, 6); /* Set the three record counts to zero. */
         size = question_end;
     }
     job_deliver(worker, job, size);
 }
 
-/* What has come of the attempt: waiting on, an answer in the worker's TCP buffer, or the next. */
+/* Acts on the new state of an attempt: keeps waiting, tries the next recursor, or uses the response
+ * in the worker's TCP buffer. */
 static void forward_follow(struct dns_worker *worker, struct forward *forward,
                            enum dns_upstream_state state)
 {
@@ -566,7 +575,7 @@ static void forward_follow(struct dns_worker *worker, struct forward *forward,
     struct job *job = forward->job;
     const size_t size = forward->upstream.received;
 
-    if (state == DNS_UPSTREAM_WAITING) { /* It may have more time now, for TCP. */
+    if (state == DNS_UPSTREAM_WAITING) { /* A retry over TCP may have extended the deadline. */
         forward_unlink(forwarder, forward);
         forward_link(forwarder, forward);
         return;
@@ -585,7 +594,7 @@ static void forward_follow(struct dns_worker *worker, struct forward *forward,
         return;
     }
     forward->answer = malloc(size);
-    if (forward->answer != NULL) { /* Else the name stays bare. */
+    if (forward->answer != NULL) { /* Without memory, the name is left unresolved. */
         memcpy(forward->answer, worker->tcp_out + DNS_FRAME_BYTES, size);
         forward->answer_size = size;
     }
@@ -596,8 +605,8 @@ void dns_forward_serve(struct dns_worker *worker, struct dns_source *source)
 {
     struct forward *forward = (struct forward *)source;
 
-    /* It may be over since the event was taken, or ask something new: so only what the sockets say
-     * counts, not the event. */
+    /* The attempt may have ended or been replaced since the event was reported, so rely on the
+     * current state rather than on the event. */
     if (forward->upstream.state == DNS_UPSTREAM_WAITING) {
         forward_follow(worker, forward, dns_upstream_serve(&forward->upstream));
     }
@@ -610,7 +619,7 @@ int dns_forward_expire(struct dns_worker *worker)
     while (forwarder->soonest != NULL && forwarder->soonest->deadline_ms <= worker->now_ms) {
         struct forward *forward = forwarder->soonest;
 
-        /* Whether it waits on or asks the next one, its deadline is later then. */
+        /* This ends the attempt or starts one with a later deadline, so the loop terminates. */
         forward_follow(worker, forward, dns_upstream_expire(&forward->upstream));
     }
     if (forwarder->soonest == NULL) {

@@ -1,5 +1,5 @@
-/* Answers from a store that holds only what was asked for (dns.h: dns_mirror): who asks for what is
- * not there yet waits, and is answered anew when it has come. */
+/* Parks queries that need an entry that the mirror (dns_mirror in dns.h) does not have yet, and
+ * resolves them again when it arrives. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -7,17 +7,17 @@
 
 #include "dns/transport/dns_server_internal.h"
 
-/* Names of addresses that the catalog does not know are the recursors' to tell: with no server in
- * reach, who asks for one is not kept for long. */
+/* Reverse lookups wait only this long for the mirror. Most are for addresses that only the
+ * recursors know, and should not be delayed much when no server is reachable. */
 enum { ADDRESS_WAIT_MS = 1000 };
 
-/* --- queries that wait --- */
+/* --- waiting queries --- */
 
 struct waiter {
-    enum dns_mirror_kind kind; /* of what it waits for */
+    enum dns_mirror_kind kind; /* The kind of the missing entry. */
     size_t name_size;
     char name[DNS_NAME_BYTES_MAX + 1];
-    bool confirmed; /* it has had the store confirmed */
+    bool confirmed; /* The query has already waited for a confirmation. */
     uint64_t deadline_ms;
     uint32_t client_hash;
     struct dns_client client;
@@ -27,12 +27,12 @@ struct waiter {
 
 struct dns_mirror_waiters {
     size_t count;
-    struct waiter list[DNS_PARKED_MAX]; /* in no order */
+    struct waiter list[DNS_PARKED_MAX]; /* Unordered. */
 };
 
 struct dns_mirror_waiters *dns_mirror_waiters_new(void)
 {
-    return calloc(1, sizeof(struct dns_mirror_waiters)); /* untouched pages cost nothing */
+    return calloc(1, sizeof(struct dns_mirror_waiters)); /* Untouched pages cost nothing. */
 }
 
 void dns_mirror_waiters_free(struct dns_mirror_waiters *waiters)
@@ -85,8 +85,8 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, c
     return true;
 }
 
-/* Takes a query off the list, its place for another one, and answers it: what is missing next makes
- * it wait again, until its first deadline. */
+/* Removes a query from the list and resolves it again. If it needs another missing entry, it waits
+ * again, with its original deadline. */
 static void waiter_answer(struct dns_worker *worker, size_t index)
 {
     struct dns_mirror_waiters *waiters = worker->waiters;
@@ -159,7 +159,7 @@ void dns_mirror_drop(struct dns_worker *worker, const struct dns_conn *conn)
     }
 }
 
-/* --- the owner's side --- */
+/* --- functions for the agent --- */
 
 void dns_server_mirrored(struct dns_server *dns)
 {

@@ -1,4 +1,4 @@
-/* The responder's life: sockets, threads, their turns, reload and stop. */
+/* Starting, reloading and stopping the DNS server, and its sockets, threads and event loop. */
 
 #include <arpa/inet.h>
 #include <assert.h>
@@ -16,8 +16,9 @@
 
 enum {
     LISTEN_BACKLOG = 256,
-    SOCKET_BUFFER_BYTES = 4 << 20, /* room for bursts; the kernel may grant less */
-    PORT_TRIES_MAX = 32,           /* for a free port that is free for UDP and TCP */
+    SOCKET_BUFFER_BYTES = 4 << 20, /* Absorbs bursts; the kernel may grant less. */
+    /* Maximum number of attempts to find a port that is free for both UDP and TCP. */
+    PORT_TRIES_MAX = 32,
 };
 
 /* --- answering --- */
@@ -32,7 +33,7 @@ void dns_worker_count_answer(struct dns_worker *worker, const uint8_t *message)
     }
 }
 
-/* Answers from the store, or from nothing. */
+/* Runs the resolver. If `store` is false, it treats the store as unavailable. */
 static size_t worker_resolve(struct dns_worker *worker, const struct dns_asker *asker,
                              const void *query, size_t size, bool store, void *out,
                              size_t out_bytes)
@@ -106,7 +107,8 @@ void dns_worker_renew(struct dns_worker *worker)
     if (atomic_load_explicit(&worker->server->absent, memory_order_relaxed)) {
         return;
     }
-    if (!worker->txn_open) { /* Not had so far, for lack of a reader's slot or memory. */
+    /* First use, or an earlier attempt ran out of reader slots or memory. */
+    if (!worker->txn_open) {
         worker->txn_open = store_read_begin(worker->server->store, &worker->txn) == 0;
         worker->txn_live = worker->txn_open;
     } else {
@@ -122,8 +124,8 @@ void dns_worker_renew(struct dns_worker *worker)
     worker->age_ms = worker->now_ms > fresh_ms ? worker->now_ms - fresh_ms : 0;
 }
 
-/* Takes over a new configuration. Without memory the old one stays, and the next turn tries again.
- */
+/* Copies the server's configuration if it has changed. If memory runs out, the old one stays and
+ * the next iteration tries again. */
 static void worker_follow_config(struct dns_worker *worker)
 {
     struct dns_server *server = worker->server;
@@ -145,7 +147,7 @@ static void worker_follow_config(struct dns_worker *worker)
     }
 }
 
-/* --- turns --- */
+/* --- event loop --- */
 
 static uint64_t clock_now_ns(void)
 {
@@ -161,8 +163,9 @@ static void worker_read_clock(struct dns_worker *worker)
     worker->now_ms = worker->now_ns / 1000000;
 }
 
-/* The turn is over: as long as it took, so long took each query that came in it. `times` is the
- * first number of a struct dns_times; `*seen` are the queries of earlier turns. */
+/* Adds the queries of the finished iteration to a latency histogram, each with the duration of the
+ * whole iteration. `times` is the index of the histogram's first counter, and `*seen` is the number
+ * of queries already added. */
 static void worker_count_times(struct dns_worker *worker, enum dns_count queries, unsigned times,
                                uint64_t *seen)
 {
@@ -182,8 +185,9 @@ static void worker_count_times(struct dns_worker *worker, enum dns_count queries
     dns_worker_count_by(worker, times + 1 + bucket, count);
 }
 
-/* Connections first and listeners last: to accept one, or to deliver a recursor's answer, may close
- * another, whose event would then point to nothing. */
+/* Handles epoll events, connections first and listeners last. Accepting a connection or delivering
+ * a delayed response may close another connection, whose pending event would then be a dangling
+ * pointer. */
 static void worker_turn(struct dns_worker *worker, const struct epoll_event *events, int count)
 {
     struct dns_source *sockets[DNS_EVENTS_MAX];
@@ -204,7 +208,7 @@ static void worker_turn(struct dns_worker *worker, const struct epoll_event *eve
         if (sockets[i]->kind == DNS_SOURCE_NOTICE) {
             uint64_t wakes;
 
-            /* Only the wake-up counts. Nothing to read: it was for what is served already. */
+            /* Reset the eventfd. Its value does not matter, and it may already be zero. */
             (void)!read(worker->notice.fd, &wakes, sizeof(wakes));
             dns_confirm_serve(worker);
             dns_mirror_serve(worker);
@@ -222,14 +226,15 @@ static void worker_turn(struct dns_worker *worker, const struct epoll_event *eve
     }
 }
 
-/* Of two waits in milliseconds, of which -1 is for ever. */
+/* Returns the shorter of two timeouts in milliseconds, where -1 means no timeout. */
 static int sooner(int a, int b)
 {
     return a < 0 || (b >= 0 && b < a) ? b : a;
 }
 
-/* UDP sockets are polled beside the epoll set of all others. Inside of it they would have a waiter
- * for good, whom the kernel calls for each datagram that comes or leaves. */
+/* The thread's main loop. UDP sockets are polled directly, next to the epoll descriptor for
+ * everything else. In the epoll set they would have a permanent kernel waiter, which costs a
+ * callback for every datagram received or sent. */
 static void *worker_main(void *argument)
 {
     struct dns_worker *worker = argument;
@@ -247,10 +252,10 @@ static void *worker_main(void *argument)
         worker_count_times(worker, DNS_COUNT_REVERSE, DNS_COUNT_REVERSE_TIMES,
                            &worker->reverse_seen);
         const int tcp_ms = dns_tcp_expire(worker);
-        /* Before forward_expire: what it answers may ask recursors. */
+        /* This must come before dns_forward_expire, because it may forward queries. */
         const int mirror_ms = dns_mirror_expire(worker);
         const int forward_ms = dns_forward_expire(worker);
-        worker_reset_txn(worker); /* An idle thread pins no pages. */
+        worker_reset_txn(worker); /* An idle thread must not pin pages of the store. */
         const int wait_ms = sooner(tcp_ms, sooner(mirror_ms, forward_ms));
 
         if (poll(polled, udp_count + 1, wait_ms) < 0) {
@@ -269,7 +274,7 @@ static void *worker_main(void *argument)
         }
     }
     worker_reset_txn(worker);
-    if (worker->txn_open) { /* Here, because a reader's slot may belong to its thread. */
+    if (worker->txn_open) { /* End it here, because a reader slot may be tied to its thread. */
         store_read_end(&worker->txn);
     }
     return NULL;
@@ -281,7 +286,7 @@ struct address {
     struct sockaddr_storage storage;
     socklen_t size;
     bool wildcard;
-    bool v6_only; /* of the wildcard of IPv6: others do not take IPv4 anyway */
+    bool v6_only; /* Matters only for the IPv6 wildcard; other IPv6 addresses never receive IPv4. */
 };
 
 static bool address_parse(const char *text, uint16_t port, bool v6_only, struct address *out)
@@ -313,8 +318,8 @@ static int socket_set_v6_only(int fd, const struct address *address)
     return setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &v6_only, sizeof(v6_only));
 }
 
-/* Larger buffers are a help, not a need. With PKTINFO answers leave from the address that was
- * asked: a socket for all addresses needs it. */
+/* Enlarges the socket's buffers if possible. For a wildcard address it also enables PKTINFO, which
+ * is needed to send each response from the address that was queried. */
 static int socket_tune_udp(int fd, int family, bool wildcard)
 {
     const int on = 1;
@@ -327,18 +332,18 @@ static int socket_tune_udp(int fd, int family, bool wildcard)
                                : setsockopt(fd, IPPROTO_IPV6, IPV6_RECVPKTINFO, &on, sizeof(on));
 }
 
-/* A socket that others have bound for this address; -1: there is none. */
+/* Returns an inherited socket for this address, or -1 if there is none. */
 static int socket_take(const struct dns_options *options, const struct address *address, int type)
 {
     const struct sockaddr *name = (const struct sockaddr *)&address->storage;
     const int fd = options->take_socket == NULL ? -1 : options->take_socket(type, name);
 
     if (fd >= 0 && type == SOCK_DGRAM) {
-        struct sockaddr_storage bound = {0}; /* It may be another address, as a wider one. */
+        struct sockaddr_storage bound = {0}; /* May be a wildcard rather than `address`. */
         socklen_t size = sizeof(bound);
 
         (void)getsockname(fd, (struct sockaddr *)&bound, &size); /* Cannot fail for a socket. */
-        (void)socket_tune_udp(fd, bound.ss_family, true); /* Answers leave without it, too. */
+        (void)socket_tune_udp(fd, bound.ss_family, true);        /* Failure is not fatal. */
     }
     return fd;
 }
@@ -348,12 +353,12 @@ static void socket_close(int fd)
     const int error = errno;
 
     if (fd >= 0) {
-        (void)close(fd); /* Nothing was written to it. */
+        (void)close(fd); /* No data can be lost. */
     }
     errno = error;
 }
 
-/* -1, with errno, on failure. */
+/* Opens and binds a socket. Returns -1 with errno set on failure. */
 static int socket_open(const struct address *address, int type)
 {
     const int family = address->storage.ss_family;
@@ -391,7 +396,7 @@ static uint16_t socket_port(int fd)
 {
     struct sockaddr_storage name = {0};
     socklen_t size = sizeof(name);
-    struct sockaddr_in v4; /* The port stands at the same place in both families. */
+    struct sockaddr_in v4; /* The port is at the same offset in both families. */
 
     if (getsockname(fd, (struct sockaddr *)&name, &size) != 0) {
         return 0;
@@ -403,10 +408,10 @@ static uint16_t socket_port(int fd)
 static_assert(offsetof(struct sockaddr_in, sin_port) == offsetof(struct sockaddr_in6, sin6_port),
               "socket_port reads both families alike");
 
-/* SO_REUSEPORT lets every program of this user share a port, and the kernel choose one that another
- * one has: of two servers each would silently take half of the questions. So the port is claimed
- * once without it. Returns the port, a free one where the address has 0; 0, with errno, on failure.
- */
+/* Checks that the port is free by binding it once without SO_REUSEPORT. With that option, a second
+ * server of the same user could bind the same port and would silently take half of the queries.
+ * Returns the port, which the kernel chooses if the address has port 0. Returns 0 with errno set on
+ * failure. */
 static uint16_t port_claim(const struct address *address)
 {
     const int fd = socket(address->storage.ss_family, SOCK_DGRAM | SOCK_CLOEXEC, 0);
@@ -428,7 +433,7 @@ static uint16_t port_claim(const struct address *address)
     return port;
 }
 
-/* "::" takes IPv4, too, unless addresses of IPv4 are named beside it. */
+/* Returns true if any listen address is IPv4. Otherwise, "::" also accepts IPv4. */
 static bool options_have_v4(const struct dns_options *options)
 {
     for (size_t i = 0; i < options->address_count; i++) {
@@ -439,8 +444,8 @@ static bool options_have_v4(const struct dns_options *options)
     return false;
 }
 
-/* Opens both sockets of one address, or takes those that are there. With port 0 it takes one that
- * is free for both, which becomes the server's. Returns 0 or -1 with errno. */
+/* Opens or inherits the UDP and TCP sockets for one address. If the server's port is 0, it picks a
+ * port that is free for both and stores it. Returns 0, or -1 with errno set. */
 static int worker_open_pair(struct dns_worker *worker, const struct dns_options *options,
                             size_t index)
 {
@@ -495,7 +500,7 @@ static int worker_watch(struct dns_worker *worker, struct dns_source *source)
     return epoll_ctl(worker->epoll_fd, EPOLL_CTL_ADD, source->fd, &event);
 }
 
-/* --- life --- */
+/* --- starting and stopping --- */
 
 static void worker_deinit(struct dns_worker *worker)
 {
@@ -603,7 +608,7 @@ int dns_server_start(const struct dns_options *options, struct dns_server **out,
     if (server == NULL) {
         return errmsg_set(err, DNS_ENOMEM, "failed to set up the DNS server: out of memory");
     }
-    rc = ares_library_init(ARES_LIB_INIT_ALL); /* It only counts, not for several threads. */
+    rc = ares_library_init(ARES_LIB_INIT_ALL); /* Reference-counted, but not thread-safe. */
     assert(rc == ARES_SUCCESS);
     server->store = options->store;
     server->port = options->port;
@@ -702,7 +707,7 @@ int dns_server_set_rights(struct dns_server *dns, struct slice rights)
 
 int dns_server_set_recursor(struct dns_server *dns, size_t index, const char *address)
 {
-    /* Without the lock: only this thread changes it. */
+    /* No lock is needed, because only this thread changes the configuration. */
     struct dns_config config = dns->config->config;
 
     assert(index < config.recursor_count);
@@ -771,7 +776,8 @@ void dns_server_stop(struct dns_server *dns)
     }
     atomic_store(&dns->stopping, true);
     if (dns->wake_fd >= 0) {
-        /* Nobody takes it off, so that it wakes every thread. It cannot fail: the count is 0. */
+        /* No thread reads this eventfd, so one write wakes them all. The write cannot fail, because
+         * the counter is 0. */
         const ssize_t rc = write(dns->wake_fd, &one, sizeof(one));
 
         assert(rc == (ssize_t)sizeof(one));

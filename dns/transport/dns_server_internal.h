@@ -1,9 +1,8 @@
 #ifndef DNS_TRANSPORT_DNS_SERVER_INTERNAL_H
 #define DNS_TRANSPORT_DNS_SERVER_INTERNAL_H
 
-/* What the server's files share: a thread (worker) owns its sockets, its read transaction, its copy
- * of the configuration and all buffers; only the server's configuration and the wish to stop come
- * from outside. */
+/* Declarations shared by the DNS server's source files. Each worker thread has its own sockets,
+ * read transaction, copy of the configuration and buffers. Threads share only struct dns_server. */
 
 /* The replacements of the deprecated calls do not exist in c-ares 1.18 (Debian 12). */
 #define CARES_NO_DEPRECATED
@@ -17,24 +16,39 @@
 #include "dns/resolver/dns_resolver.h"
 
 enum {
-    DNS_BATCH_MAX = 64,             /* datagrams per recvmmsg, and per turn */
-    DNS_UDP_QUERY_BYTES_MAX = 4096, /* a longer query is cut, and then refused as malformed */
-    DNS_CONTROL_BYTES = 64,         /* local address of a datagram (IP_PKTINFO) */
-    DNS_TCP_QUERY_BYTES_MAX = 4096, /* a longer query closes the connection */
-    DNS_TCP_CONNS_MAX = 512,        /* per thread; the longest idle one makes room */
-    DNS_TCP_CONNS_PER_CLIENT = 128, /* per thread and address */
-    DNS_TCP_OUT_BYTES = 2 * (2 + DNS_MESSAGE_BYTES_MAX), /* gathered before a write */
-    DNS_TCP_IDLE_MS = 10000, /* without a whole query read or an answer taken */
+    /* Maximum number of datagrams read from a socket per event loop iteration. */
+    DNS_BATCH_MAX = 64,
+    /* Maximum size of a UDP query. A longer one is truncated and then rejected as malformed. */
+    DNS_UDP_QUERY_BYTES_MAX = 4096,
+    DNS_CONTROL_BYTES = 64, /* Space for a datagram's local address (IP_PKTINFO). */
+    /* Maximum size of a TCP query. A longer one closes the connection. */
+    DNS_TCP_QUERY_BYTES_MAX = 4096,
+    /* Maximum number of TCP connections per thread. Beyond it, the one idle longest is closed. */
+    DNS_TCP_CONNS_MAX = 512,
+    DNS_TCP_CONNS_PER_CLIENT = 128, /* Per thread and client address. */
+    /* Buffer in which responses are collected before a write. */
+    DNS_TCP_OUT_BYTES = 2 * (2 + DNS_MESSAGE_BYTES_MAX),
+    /* A connection is idle while no complete query arrives and no response is read. */
+    DNS_TCP_IDLE_MS = 10000,
     DNS_TCP_ACCEPTS_PER_TURN = 64,
+    /* Maximum number of epoll events handled per event loop iteration. */
     DNS_EVENTS_MAX = 64,
-    DNS_JOBS_MAX = 512,            /* queries that wait for recursors, per thread */
-    DNS_JOBS_PER_CLIENT_MAX = 256, /* of one address */
-    DNS_JOBS_SAME_MAX = 64,        /* with the same question: a loop of forwarders ends there */
-    DNS_FORWARDS_MAX = 1024,       /* questions to recursors under way, a socket each, per thread */
-    DNS_CHANNELS_IDLE_MAX = 64,    /* channels of c-ares kept for the next ones, per thread */
-    DNS_PARKED_MAX = 512,          /* queries that wait for the store to be confirmed, per thread */
-    DNS_PARKED_PER_CLIENT_MAX = 256, /* of one address */
-    DNS_FRAME_BYTES = 2,             /* a message's length, before it over TCP */
+    DNS_JOBS_MAX = 512, /* Maximum number of queries per thread that wait for recursors. */
+    /* Maximum number of queries per thread from one client address that wait for recursors. */
+    DNS_JOBS_PER_CLIENT_MAX = 256,
+    /* Maximum number of identical queries per thread that wait for recursors. This breaks
+     * forwarding loops. */
+    DNS_JOBS_SAME_MAX = 64,
+    /* Maximum number of outstanding queries to recursors per thread. Each uses a socket. */
+    DNS_FORWARDS_MAX = 1024,
+    /* Maximum number of idle c-ares channels that a thread keeps for reuse. */
+    DNS_CHANNELS_IDLE_MAX = 64,
+    /* Maximum number of queries per thread that wait for a confirmation, and likewise for a mirror
+     * entry. */
+    DNS_PARKED_MAX = 512,
+    /* Maximum number of parked queries per thread from one client address. */
+    DNS_PARKED_PER_CLIENT_MAX = 256,
+    DNS_FRAME_BYTES = 2, /* Size of the length prefix of a message over TCP. */
 };
 
 enum dns_source_kind {
@@ -46,7 +60,7 @@ enum dns_source_kind {
     DNS_SOURCE_FORWARD
 };
 
-/* What an epoll event points to; first member of whatever is waited for. */
+/* The target of an epoll event. It is the first member of every struct that is polled. */
 struct dns_source {
     uint32_t magic;
     enum dns_source_kind kind;
@@ -57,13 +71,13 @@ enum { DNS_SOURCE_MAGIC = 0x444e5353 };
 
 struct dns_conn {
     struct dns_source source;
-    struct dns_conn *older, *newer; /* in order of last progress */
-    struct in6_addr client;         /* IPv4 mapped */
+    struct dns_conn *older, *newer; /* List of connections, ordered by time of last progress. */
+    struct in6_addr client;         /* IPv4 addresses are mapped to IPv6. */
     uint64_t progress_ms;
-    size_t waiting_count; /* queries of it that wait for recursors, or for the store */
-    bool in_over;         /* the client sends no more; it is closed when it has its answers */
+    size_t waiting_count; /* Number of its queries that wait for recursors or the store. */
+    bool in_over;         /* The client has stopped sending; close after the last response. */
     size_t in_size;
-    uint8_t *out; /* owned; what the client has not taken yet, NULL if nothing */
+    uint8_t *out; /* Output that has not been sent yet, or NULL; owned. */
     size_t out_size, out_at;
     uint8_t in[2 + DNS_TCP_QUERY_BYTES_MAX];
 };
@@ -79,20 +93,20 @@ struct dns_udp_batch {
     uint8_t out[DNS_BATCH_MAX][DNS_UDP_BYTES_MAX];
 };
 
-/* Whom an answer goes to, while the query is looked at. */
+/* The sender of the query that is being processed. */
 struct dns_asker {
-    struct dns_conn *conn;       /* NULL: over UDP */
-    int udp_fd;                  /* the socket that it came to */
-    const struct msghdr *header; /* UDP: with the client's address, and ours */
-    bool unconfirmed;            /* the store had to be confirmed, and could not be */
-    bool again;                  /* the query has waited for something, and was counted */
-    /* When it has waited long enough for what a mirror lacks; 0: it has not begun. */
+    struct dns_conn *conn;       /* NULL for UDP. */
+    int udp_fd;                  /* The UDP socket that received the query. */
+    const struct msghdr *header; /* For UDP: holds the client's address and the local one. */
+    bool unconfirmed;            /* The store needed a confirmation, which failed. */
+    bool again; /* The query is resumed after a wait, and has already been counted. */
+    /* When the query stops waiting for mirror entries, or 0 if it has not started to wait. */
     uint64_t mirror_deadline_ms;
 };
 
-/* Whom an answer goes to later. */
+/* A saved client, to which a response will be sent later. */
 struct dns_client {
-    struct dns_conn *conn; /* NULL: over UDP */
+    struct dns_conn *conn; /* NULL for UDP. */
     int udp_fd;
     struct sockaddr_storage peer;
     socklen_t peer_size;
@@ -100,7 +114,7 @@ struct dns_client {
     _Alignas(struct cmsghdr) uint8_t control[DNS_CONTROL_BYTES];
 };
 
-/* What a thread counts; see dns_stats. */
+/* Indexes of a thread's counters; see dns_stats. */
 enum dns_count {
     DNS_COUNT_UDP,
     DNS_COUNT_TCP,
@@ -118,8 +132,9 @@ enum dns_count {
     DNS_COUNT_CONNECTIONS_REFUSED,
     DNS_COUNT_CONNECTIONS_DROPPED,
     DNS_COUNT_OPEN,
-    DNS_COUNT_RCODES,                                            /* the first of DNS_RCODE_COUNT */
-    DNS_COUNT_DOMAIN_TIMES = DNS_COUNT_RCODES + DNS_RCODE_COUNT, /* the first of dns_times */
+    DNS_COUNT_RCODES, /* The first of DNS_RCODE_COUNT counters. */
+    /* The sum, followed by the buckets. */
+    DNS_COUNT_DOMAIN_TIMES = DNS_COUNT_RCODES + DNS_RCODE_COUNT,
     DNS_COUNT_REVERSE_TIMES = DNS_COUNT_DOMAIN_TIMES + 1 + DNS_TIMES,
     DNS_COUNTS = DNS_COUNT_REVERSE_TIMES + 1 + DNS_TIMES,
 };
@@ -133,35 +148,36 @@ struct dns_worker {
     pthread_t thread;
     bool started;
     int epoll_fd;
-    struct dns_source wake;   /* the server's eventfd */
-    struct dns_source notice; /* an eventfd of its own: something was confirmed */
+    struct dns_source wake;   /* The server's eventfd, which signals shutdown. */
+    struct dns_source notice; /* This thread's eventfd, signalled by dns_server_wake. */
     struct dns_source udp[DNS_ADDRESSES_MAX];
     struct dns_source listeners[DNS_ADDRESSES_MAX];
     size_t socket_count;
-    int spare_fd; /* given up to let a client go for whom there is none; -1: gone */
+    int spare_fd; /* Reserve descriptor for accept_without_room, or -1. */
     struct dns_zone *zone;
     unsigned zone_generation;
     struct dns_resolver *resolver;
     struct dns_udp_batch *batch;
-    uint8_t *tcp_out; /* DNS_TCP_OUT_BYTES */
+    uint8_t *tcp_out; /* A buffer of DNS_TCP_OUT_BYTES. */
     struct store_txn txn;
     bool txn_open;
     bool txn_live;
     uint64_t random;
     uint64_t now_ms;
     uint64_t now_ns;
-    uint64_t turn_ns; /* when the turn began that answers now, or did last */
-    /* Queries for names of ours and for addresses, of earlier turns. */
+    uint64_t turn_ns; /* Start of the current or most recent event loop iteration. */
+    /* The domain and reverse queries that are already included in the latency histograms. */
     uint64_t domain_seen, reverse_seen;
-    uint64_t age_ms; /* of the store, in this turn */
+    uint64_t age_ms; /* Age of the store, as of the last dns_worker_renew. */
     bool age_known;
-    bool confirming; /* what is answered now has had the store confirmed */
+    bool confirming; /* The current query has already waited for a confirmation. */
     struct dns_conn *oldest, *newest;
     size_t conn_count;
     struct dns_forwarder *forwarder;
     struct dns_confirmer *confirmer;
-    struct dns_mirror_waiters *waiters; /* NULL: the store is no mirror */
-    /* Written by its thread alone, so that no addition needs to be atomic; read by any. */
+    struct dns_mirror_waiters *waiters; /* NULL unless the store is a mirror. */
+    /* Any thread may read these, but only this worker writes them, so increments need not be
+     * atomic. */
     _Atomic uint64_t counts[DNS_COUNTS];
 };
 
@@ -170,29 +186,30 @@ struct dns_server {
     uint16_t port;
     int wake_fd;
     atomic_bool stopping;
-    /* `config` is read and replaced under the lock; the generation tells workers, without it, that
-     * theirs is old. */
+    /* The lock protects `config`. Workers compare `generation`, without locking, to notice that
+     * their copy is outdated. */
     pthread_mutex_t lock;
     struct dns_zone *config;
     atomic_uint generation;
-    void (*confirm)(void *context); /* dns_options'; these three never change */
-    struct dns_mirror mirror;       /* `find` NULL: none */
+    void (*confirm)(void *context); /* This and the next three fields never change. */
+    struct dns_mirror mirror;       /* `find` is NULL if there is no mirror. */
     void *context;
-    uint64_t tcp_idle_ms; /* nor does this */
-    /* Tickets: drawn by waiting queries, then told by the owner as done, or as done well. */
+    uint64_t tcp_idle_ms;
+    /* Ticket numbers for confirmations: the last one taken by a query, the last one completed, and
+     * the last one completed successfully. */
     _Atomic uint64_t confirm_wanted, confirm_done, confirm_good;
-    _Atomic uint64_t fresh_ms; /* the store's time, see dns_server_set_fresh; 0: not known */
-    atomic_bool absent;        /* see dns_server_set_absent */
-    _Atomic uint32_t asked[DNS_ASKED_SLOTS]; /* see dns_mirror_view */
+    _Atomic uint64_t fresh_ms;               /* See dns_server_set_fresh; 0 if unknown. */
+    atomic_bool absent;                      /* See dns_server_set_absent. */
+    _Atomic uint32_t asked[DNS_ASKED_SLOTS]; /* See dns_mirror_view.asked. */
     unsigned worker_count;
     struct dns_worker *workers;
 };
 
-/* Answers one query with what the store holds now. Returns 0 for silence, which may be for now
- * only: what recursors are asked for is answered later. */
+/* Answers one query from the current store, and returns the size of the response in `out`. Returns
+ * 0 if the query is ignored, or if it has to wait and will be answered later. */
 size_t dns_worker_answer(struct dns_worker *worker, const struct dns_asker *asker,
                          const void *query, size_t size, void *out, size_t out_bytes);
-/* A fresh view of the store for the next answers. */
+/* Renews the worker's read transaction, so that the next queries see the latest state. */
 void dns_worker_renew(struct dns_worker *worker);
 static inline void dns_worker_count_by(struct dns_worker *worker, unsigned which, uint64_t by)
 {
@@ -205,77 +222,83 @@ static inline void dns_worker_count(struct dns_worker *worker, enum dns_count wh
 {
     dns_worker_count_by(worker, which, 1);
 }
-/* By its rcode and flags. */
+/* Counts a response by its rcode and TC flag. */
 void dns_worker_count_answer(struct dns_worker *worker, const uint8_t *message);
 
-/* dns_client.c: an address, IPv4 mapped; of whoever asks, only to count what is alike. */
+/* --- dns_client.c ---
+ *
+ * Returns the peer's address, with IPv4 mapped to IPv6. */
 struct in6_addr dns_client_address(const struct sockaddr_storage *peer);
+/* Returns a hash of the sender's address, for per-client limits. */
 uint32_t dns_client_hash(const struct dns_asker *asker);
-/* A client that waits. A connection counts what it waits for. */
+/* Saves the sender for a later response. A TCP connection counts its saved clients until
+ * dns_client_drop. */
 void dns_client_keep(struct dns_client *client, const struct dns_asker *asker);
 void dns_client_drop(struct dns_client *client);
-/* As its query came; points into `client`. */
+/* Rebuilds the msghdr with which the client's query arrived. It points into `client`. */
 struct msghdr dns_client_header(struct dns_client *client);
-/* Sends the `size` bytes behind the first DNS_FRAME_BYTES of the worker's TCP buffer, and drops the
- * client. May close its connection. */
+/* Sends the `size` bytes at worker->tcp_out + DNS_FRAME_BYTES and drops the client. This may close
+ * the client's connection. */
 void dns_client_send(struct dns_worker *worker, struct dns_client *client, size_t size);
-/* Answers a query that has waited, with what the store holds now, or leaves its client to whatever
- * it waits for next. `how` has no client; `confirmed`: the store needs no confirmation any more. */
+/* Resumes a query that has waited. Either sends the response, or hands the client over to the next
+ * wait. `how` supplies the dns_asker fields other than the sender. `confirmed` is true if the query
+ * needs no further confirmation. */
 void dns_client_answer(struct dns_worker *worker, struct dns_client *client,
                        const struct dns_asker *how, bool confirmed, const void *query, size_t size);
 
-/* dns_confirm.c: queries that wait for the store to be brought up to date. */
-struct dns_confirmer *dns_confirmer_new(void); /* returns owned, or NULL */
+/* --- dns_confirm.c: queries that wait for the store to be brought up to date --- */
+struct dns_confirmer *dns_confirmer_new(void); /* Returns NULL if memory runs out. */
 void dns_confirmer_free(struct dns_confirmer *confirmer);
 bool dns_confirm_is_needed(const struct dns_worker *worker);
-/* Parks the query; false when it cannot wait. */
+/* Parks the query and requests a confirmation. Returns false if the query cannot wait. */
 bool dns_confirm_begin(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
                        size_t size);
-/* Answers what has been confirmed, or could not be. */
+/* Answers the parked queries whose confirmation has succeeded or failed. */
 void dns_confirm_serve(struct dns_worker *worker);
-/* Forgets what a connection waits for. */
+/* Discards a connection's parked queries. */
 void dns_confirm_drop(struct dns_worker *worker, const struct dns_conn *conn);
 
-/* Wakes every thread for dns_confirm_serve and dns_mirror_serve. */
+/* Wakes every thread, so that it runs dns_confirm_serve and dns_mirror_serve. */
 void dns_server_wake(struct dns_server *server);
 
-/* dns_mirror.c: queries that wait for what a mirror lacks. */
-struct dns_mirror_waiters *dns_mirror_waiters_new(void); /* returns owned, or NULL */
+/* --- dns_mirror.c: queries that wait for a mirror entry --- */
+struct dns_mirror_waiters *dns_mirror_waiters_new(void); /* Returns NULL if memory runs out. */
 void dns_mirror_waiters_free(struct dns_mirror_waiters *waiters);
-/* Keeps the query until there is what the resolver's last answer, which was to it, lacked. False
- * when it cannot wait, or has waited long enough. */
+/* Parks the query that the resolver has just processed until its missing entry arrives. Returns
+ * false if the query cannot wait or its deadline has passed. */
 bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
                      size_t size);
-/* Answers what has come. */
+/* Answers the queries whose entries have arrived. */
 void dns_mirror_serve(struct dns_worker *worker);
-/* Answers without it what has waited long enough; returns the milliseconds until the next has, -1
- * for never. */
+/* Answers the queries whose deadline has passed. Returns the milliseconds until the next deadline,
+ * or -1 if there is none. */
 int dns_mirror_expire(struct dns_worker *worker);
-/* Forgets what a connection waits for. */
+/* Discards a connection's waiting queries. */
 void dns_mirror_drop(struct dns_worker *worker, const struct dns_conn *conn);
 
 void dns_udp_prepare(struct dns_udp_batch *batch);
 void dns_udp_serve(struct dns_worker *worker, int fd);
-/* Makes the answer to `query` leave from the address that the query came to. */
+/* Sets up `answer` so that it is sent from the local address on which `query` arrived. */
 void dns_udp_reuse_control(struct msghdr *answer, struct msghdr *query);
 
 void dns_tcp_accept(struct dns_worker *worker, int listener);
-/* A descriptor that only takes a place; -1 when there is none. */
+/* Opens a descriptor that only reserves a slot in the descriptor table. Returns -1 on failure. */
 int dns_spare_open(const struct dns_worker *worker);
 void dns_tcp_serve(struct dns_worker *worker, struct dns_conn *conn, uint32_t events);
-/* Closes connections that have been idle for too long; returns the milliseconds until the next may
- * be, -1 for never. */
+/* Closes connections that have been idle for too long. Returns the milliseconds until the next one
+ * may expire, or -1 if there are none. */
 int dns_tcp_expire(struct dns_worker *worker);
 void dns_tcp_close_all(struct dns_worker *worker);
-/* A late answer, its length in front: `size` bytes with it. May close the connection. */
+/* Sends a delayed response. `framed` and `size` include the length prefix. This may close the
+ * connection. */
 void dns_tcp_deliver(struct dns_worker *worker, struct dns_conn *conn, const uint8_t *framed,
                      size_t size);
 
-/* dns_upstream.c: one query to one recursor at a time, on a socket that c-ares manages. */
+/* --- dns_upstream.c: one query to one recursor, on a socket that c-ares manages --- */
 enum dns_upstream_kind {
-    DNS_UPSTREAM_UDP, /* what is truncated is passed on */
+    DNS_UPSTREAM_UDP, /* A truncated response is passed on to the client. */
     DNS_UPSTREAM_TCP,
-    DNS_UPSTREAM_CHASE, /* UDP, then TCP if truncated; an answer of any code is one */
+    DNS_UPSTREAM_CHASE, /* Uses UDP, then TCP if truncated. Accepts any rcode. */
     DNS_UPSTREAM_KINDS
 };
 
@@ -283,65 +306,71 @@ enum dns_upstream_state {
     DNS_UPSTREAM_IDLE,
     DNS_UPSTREAM_WAITING,
     DNS_UPSTREAM_ANSWERED,
-    DNS_UPSTREAM_FAILED /* refused, failing code, time over, no socket or memory */
+    DNS_UPSTREAM_FAILED /* Connection refused, error rcode, timeout, or out of resources. */
 };
 
 struct dns_upstream {
-    struct dns_source source; /* of all its sockets; without a descriptor of its own */
+    struct dns_source source; /* The epoll target for its socket; source.fd is unused. */
     enum dns_upstream_state state;
-    enum dns_upstream_kind kind; /* of the channel; DNS_UPSTREAM_KINDS: there is none */
-    ares_channel channel;        /* owned */
-    uint64_t asked_ms;           /* when it was used last */
+    /* The channel's kind, or DNS_UPSTREAM_KINDS if there is no channel. */
+    enum dns_upstream_kind kind;
+    ares_channel channel; /* Owned. */
+    uint64_t asked_ms;    /* When the channel was last used. */
     struct dns_worker *worker;
-    struct sockaddr_storage address; /* of the recursor */
-    const uint8_t *question;         /* borrowed while it waits */
+    struct sockaddr_storage address; /* The recursor's address. */
+    const uint8_t *question;         /* The query; borrowed while waiting. */
     size_t question_size;
-    uint16_t id;             /* drawn for this attempt */
-    bool chase;              /* asked as DNS_UPSTREAM_CHASE; `kind` changes if it moves to TCP */
-    bool pending;            /* c-ares holds the placeholder query */
-    bool written;            /* the whole query has been sent */
-    int fd;                  /* -1: none is open */
-    uint32_t watched_events; /* 0: the socket is not in epoll */
+    uint16_t id;  /* A random ID for this attempt. */
+    bool chase;   /* Started as DNS_UPSTREAM_CHASE; `kind` changes on a retry over TCP. */
+    bool pending; /* c-ares holds the placeholder query. */
+    bool written; /* The whole query has been sent. */
+    int fd;       /* -1 if no socket is open. */
+    uint32_t watched_events; /* 0 if the socket is not in the epoll set. */
     uint64_t deadline_ms;
-    size_t sent;        /* bytes of the query, with TCP's length prefix */
-    size_t frame_bytes; /* received over TCP, first into `length` and then into `body` */
+    size_t sent;        /* Bytes of the query sent so far, including TCP's length prefix. */
+    size_t frame_bytes; /* Bytes received over TCP, first into `length` and then into `body`. */
     uint8_t length[DNS_FRAME_BYTES];
-    uint8_t *body;       /* owned */
-    size_t received;     /* bytes of the message in the worker's TCP buffer */
-    size_t question_end; /* where its records begin */
-    uint8_t *cut;        /* owned; a truncated answer, for when TCP fails */
+    uint8_t *body;       /* Owned. */
+    size_t received;     /* Size of the response in the worker's TCP buffer. */
+    size_t question_end; /* Offset at which the response's records begin. */
+    uint8_t *cut;        /* The truncated UDP response, used if TCP fails; owned. */
     size_t cut_size;
 };
 
 void dns_upstream_init(struct dns_upstream *upstream);
-/* Stops, and gives the channel up. */
+/* Stops any attempt and destroys the channel. */
 void dns_upstream_close(struct dns_upstream *upstream);
-/* Sends the message, which must stay, with a new id. False when this recursor cannot be asked. */
+/* Sends `question` with a new ID. The message must stay valid until the attempt ends. Returns false
+ * if it cannot be sent to this recursor. */
 bool dns_upstream_ask(struct dns_worker *worker, struct dns_upstream *upstream,
                       enum dns_upstream_kind kind, const struct dns_recursor *recursor,
                       const uint8_t *question, size_t size);
-/* Of a waiting one: looks at its sockets, or at the time. Returns the state then; once ANSWERED,
- * `received` bytes stand behind the first DNS_FRAME_BYTES of the worker's TCP buffer. */
+/* Handles socket activity for a waiting upstream and returns the new state. In state ANSWERED, the
+ * response is the `received` bytes at worker->tcp_out + DNS_FRAME_BYTES. */
 enum dns_upstream_state dns_upstream_serve(struct dns_upstream *upstream);
+/* Like dns_upstream_serve, but handles a deadline that has passed. */
 enum dns_upstream_state dns_upstream_expire(struct dns_upstream *upstream);
-/* When a waiting one must be expired; later than now. */
+/* Returns the time at which dns_upstream_expire must be called for a waiting upstream. */
 uint64_t dns_upstream_deadline_ms(const struct dns_upstream *upstream);
-/* Makes it idle. The channel is kept. */
+/* Ends any attempt and makes the upstream idle. The channel is kept for reuse. */
 void dns_upstream_stop(struct dns_upstream *upstream);
 
-/* dns_forward.c: questions to the recursors. */
-struct dns_forwarder *dns_forwarder_new(void); /* returns owned, or NULL */
+/* --- dns_forward.c: queries that wait for recursors --- */
+struct dns_forwarder *dns_forwarder_new(void); /* Returns NULL if memory runs out. */
 void dns_forwarder_free(struct dns_forwarder *forwarder);
-/* Finds out which recursors are ourselves; after each change of the worker's zone. */
+/* Marks the recursors that are this server itself. Call it after each change of the worker's
+ * zone. */
 void dns_forward_prepare(struct dns_worker *worker);
-/* Asks the recursors for what the resolver lacks of its last answer, which was to `query`; false
- * when nobody can be asked. */
+/* Asks the recursors for whatever the resolver's last response, which was to `query`, still lacks.
+ * `seed` is the random state from before that response. Returns false if no recursor can be
+ * asked. */
 bool dns_forward_begin(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
                        size_t size, uint64_t seed);
 void dns_forward_serve(struct dns_worker *worker, struct dns_source *source);
-/* Gives up those whose time is over; returns the milliseconds until the next is, -1 for never. */
+/* Ends the attempts that have timed out. Returns the milliseconds until the next deadline, or -1 if
+ * there is none. */
 int dns_forward_expire(struct dns_worker *worker);
-/* Forgets what a connection waits for. */
+/* Discards a connection's forwarded queries. */
 void dns_forward_drop(struct dns_worker *worker, const struct dns_conn *conn);
 void dns_forward_drop_all(struct dns_worker *worker);
 

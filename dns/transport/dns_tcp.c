@@ -1,6 +1,6 @@
-/* TCP: many queries on one connection, each behind its length (RFC 7766). A client that sends
- * slowly or takes its answers slowly costs its own connection: what it does not take is kept once,
- * and until it is gone nothing more is read from that client. */
+/* DNS over TCP, with many length-prefixed queries per connection (RFC 7766). A slow client affects
+ * only its own connection. Output that it does not read is buffered, and no further queries are
+ * read from it until that output has been sent. */
 
 #include <assert.h>
 #include <errno.h>
@@ -65,7 +65,7 @@ static void conn_close(struct dns_worker *worker, struct dns_conn *conn)
     conn_unlink(worker, conn);
     worker->conn_count--;
     count_open(worker);
-    (void)close(conn->source.fd); /* Leaves epoll, too; there is nothing to do about errors. */
+    (void)close(conn->source.fd); /* This also removes it from epoll. Errors are ignored. */
     conn->source.magic = 0;
     free(conn->out);
     free(conn);
@@ -81,14 +81,14 @@ static size_t client_conns(const struct dns_worker *worker, const struct in6_add
     return count;
 }
 
-/* For being idle, or for want of room. */
+/* Closes and counts a connection that is idle or must give way to a new one. */
 static void conn_drop(struct dns_worker *worker, struct dns_conn *conn)
 {
     dns_worker_count(worker, DNS_COUNT_CONNECTIONS_DROPPED);
     conn_close(worker, conn);
 }
 
-/* False when the connection is not wanted; the caller closes `fd` then. */
+/* Adds an accepted connection. Returns false if it is refused, and the caller then closes `fd`. */
 static bool conn_add(struct dns_worker *worker, int fd, const struct sockaddr_storage *peer)
 {
     const struct in6_addr client = dns_client_address(peer);
@@ -118,7 +118,8 @@ static bool conn_add(struct dns_worker *worker, int fd, const struct sockaddr_st
         free(conn);
         return false;
     }
-    /* Only a matter of delay: answers are gathered before they are written. */
+    /* Failure only adds latency. Nagle's algorithm is not needed, because responses are already
+     * batched. */
     (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on));
     conn_link_newest(worker, conn);
     worker->conn_count++;
@@ -132,10 +133,11 @@ int dns_spare_open(const struct dns_worker *worker)
     return fcntl(worker->wake.fd, F_DUPFD_CLOEXEC, 0);
 }
 
-/* Accepts a client when there is no descriptor for it: else the listener would spin for ever. The
- * spare one tells whether anybody waits at all, since Linux looks for a descriptor before it looks
- * for a client. Then the connection that was idle longest makes room; if there is none, the client
- * is let go. Returns its descriptor, or -1. */
+/* Accepts a client when the process is out of descriptors; otherwise the listener would stay
+ * readable and the loop would spin. Linux reports EMFILE even if no client is waiting, so this
+ * first closes the spare descriptor and retries. To get the spare back, it then closes the
+ * connection that has been idle longest or, if there is none, the new one. Returns the new
+ * descriptor, or -1. */
 static int accept_without_room(struct dns_worker *worker, int listener,
                                struct sockaddr_storage *peer)
 {
@@ -148,7 +150,7 @@ static int accept_without_room(struct dns_worker *worker, int listener,
 
     worker->spare_fd = dns_spare_open(worker);
     if (worker->spare_fd >= 0) {
-        return fd; /* Nobody waits, or somebody else has closed a descriptor meanwhile. */
+        return fd; /* No client was waiting, or another descriptor became free. */
     }
     if (worker->oldest != NULL) {
         conn_drop(worker, worker->oldest);
@@ -157,7 +159,7 @@ static int accept_without_room(struct dns_worker *worker, int listener,
         (void)close(fd);
         fd = -1;
     }
-    worker->spare_fd = dns_spare_open(worker); /* Somebody may have been faster: then later. */
+    worker->spare_fd = dns_spare_open(worker); /* May fail; the next call tries again. */
     return fd;
 }
 
@@ -181,8 +183,8 @@ void dns_tcp_accept(struct dns_worker *worker, int listener)
     }
 }
 
-/* Waits for room to write if there is something to be written, else for queries, if any may come;
- * never for both. False on failure. */
+/* Polls for writability if output is pending, and otherwise for more queries unless the client has
+ * stopped sending. Returns false on failure. */
 static bool conn_wait(struct dns_worker *worker, struct dns_conn *conn)
 {
     const uint32_t reading = conn->in_over ? 0 : EPOLLIN;
@@ -192,7 +194,8 @@ static bool conn_wait(struct dns_worker *worker, struct dns_conn *conn)
     return epoll_ctl(worker->epoll_fd, EPOLL_CTL_MOD, conn->source.fd, &event) == 0;
 }
 
-/* Writes as much as the client takes; returns the bytes, or -1 when it is gone. */
+/* Writes as much as the socket accepts. Returns the number of bytes, or -1 if the connection is
+ * broken. */
 static ssize_t conn_send(struct dns_conn *conn, const uint8_t *data, size_t size)
 {
     size_t at = 0;
@@ -211,7 +214,8 @@ static ssize_t conn_send(struct dns_conn *conn, const uint8_t *data, size_t size
     return (ssize_t)at;
 }
 
-/* Writes answers, keeps what is not taken. False when the connection must be closed. */
+/* Writes responses and buffers whatever the socket does not accept. Returns false if the connection
+ * must be closed. */
 static bool conn_write(struct dns_worker *worker, struct dns_conn *conn, const uint8_t *data,
                        size_t size)
 {
@@ -237,7 +241,8 @@ static bool conn_write(struct dns_worker *worker, struct dns_conn *conn, const u
     return conn_wait(worker, conn);
 }
 
-/* Answers the whole queries that have come. False when the connection must be closed. */
+/* Answers all complete queries in the input buffer. Returns false if the connection must be
+ * closed. */
 static bool conn_answer(struct dns_worker *worker, struct dns_conn *conn)
 {
     size_t at = 0;
@@ -249,7 +254,7 @@ static bool conn_answer(struct dns_worker *worker, struct dns_conn *conn)
         uint8_t *out = worker->tcp_out + out_size;
 
         if (size > DNS_TCP_QUERY_BYTES_MAX) {
-            good = false; /* One question never takes so much. */
+            good = false; /* No legitimate query is this large. */
             break;
         }
         if (conn->in_size - at - 2 < size) {
@@ -261,7 +266,7 @@ static bool conn_answer(struct dns_worker *worker, struct dns_conn *conn)
 
         at += 2 + size;
         if (answer_size == 0) {
-            good = size >= DNS_HEADER_BYTES; /* What is no message ends the connection. */
+            good = size >= DNS_HEADER_BYTES; /* Close if this is too short to be a DNS message. */
             continue;
         }
         dns_worker_count_answer(worker, out + 2);
@@ -294,7 +299,8 @@ static bool conn_read(struct dns_worker *worker, struct dns_conn *conn)
     if (rc < 0) {
         return errno == EAGAIN || errno == EWOULDBLOCK || errno == EINTR;
     }
-    if (rc == 0) { /* It may have closed only its half, to wait for what recursors say. */
+    /* The client may have half-closed the connection and still expect delayed responses. */
+    if (rc == 0) {
         conn->in_over = true;
         return conn->waiting_count > 0 && conn_wait(worker, conn);
     }
@@ -323,11 +329,11 @@ static bool conn_flush(struct dns_worker *worker, struct dns_conn *conn)
         return false;
     }
     dns_worker_renew(worker);
-    return conn_answer(worker, conn) && /* Queries that had to wait for the room. */
+    return conn_answer(worker, conn) && /* Resume the queued queries. */
            (!conn->in_over || conn->waiting_count > 0 || conn->out != NULL);
 }
 
-/* False when the connection must be closed. */
+/* Sends or buffers a delayed response. Returns false if the connection must be closed. */
 static bool conn_deliver(struct dns_worker *worker, struct dns_conn *conn, const uint8_t *framed,
                          size_t size)
 {
@@ -337,7 +343,7 @@ static bool conn_deliver(struct dns_worker *worker, struct dns_conn *conn, const
                (!conn->in_over || conn->waiting_count > 0 || conn->out != NULL);
     }
     if (conn->out_size - conn->out_at + size > DNS_TCP_OUT_BYTES) {
-        return false; /* It asks and asks, and takes nothing. */
+        return false; /* The client keeps sending queries without reading the responses. */
     }
     uint8_t *out = realloc(conn->out, conn->out_size + size);
 
@@ -365,7 +371,7 @@ void dns_tcp_serve(struct dns_worker *worker, struct dns_conn *conn, uint32_t ev
     if (good && conn->out != NULL) {
         good = conn_flush(worker, conn);
     } else if (good) {
-        good = !conn->in_over && conn_read(worker, conn); /* Else only the end is told here. */
+        good = !conn->in_over && conn_read(worker, conn); /* After EOF, an event means a hangup. */
     }
     if (!good) {
         conn_close(worker, conn);
@@ -380,7 +386,8 @@ int dns_tcp_expire(struct dns_worker *worker)
 
         assert(conn->older == NULL);
         if (conn->waiting_count > 0) {
-            conn_progress(worker, conn); /* The wait is ours, and bounded. */
+            /* It is waiting for us, and that wait has its own timeout. */
+            conn_progress(worker, conn);
         } else {
             conn_drop(worker, conn);
         }

@@ -1,4 +1,4 @@
-/* UDP: datagrams are taken and answered in batches, in memory laid out once. */
+/* DNS over UDP. Datagrams are received and answered in batches, using preallocated buffers. */
 
 #include <assert.h>
 #include <errno.h>
@@ -21,8 +21,8 @@ void dns_udp_prepare(struct dns_udp_batch *batch)
     }
 }
 
-/* The answer leaves from the address that the question came to; the interface is the kernel's
- * choice, since the way back may be another one. */
+/* For IPv4, the kernel chooses the outgoing interface, because the return route may use a different
+ * one. */
 void dns_udp_reuse_control(struct msghdr *answer, struct msghdr *query)
 {
     answer->msg_control = NULL;
@@ -48,13 +48,14 @@ void dns_udp_reuse_control(struct msghdr *answer, struct msghdr *query)
     answer->msg_controllen = query->msg_controllen;
 }
 
-/* Sends what was answered. A datagram that cannot be sent is dropped, as the network may do, too.
- */
+/* Sends the batch of responses. A datagram that cannot be sent is dropped, which UDP clients must
+ * expect anyway. */
 static void send_batch(struct dns_udp_batch *batch, int fd, unsigned count)
 {
     unsigned sent = 0;
 
-    while (sent < count) { /* Each turn sends or drops one at least. */
+    /* Each iteration sends or drops at least one, unless it is interrupted. */
+    while (sent < count) {
         const int rc = sendmmsg(fd, batch->answers + sent, count - sent, MSG_DONTWAIT);
 
         if (rc > 0) {
@@ -67,7 +68,7 @@ static void send_batch(struct dns_udp_batch *batch, int fd, unsigned count)
     }
 }
 
-/* One batch a turn: then TCP and the stop signal have theirs. */
+/* Serves only one batch per call, so that TCP and shutdown are not starved. */
 void dns_udp_serve(struct dns_worker *worker, int fd)
 {
     struct dns_udp_batch *batch = worker->batch;
@@ -79,7 +80,7 @@ void dns_udp_serve(struct dns_worker *worker, int fd)
     }
     const int received = recvmmsg(fd, batch->messages, DNS_BATCH_MAX, MSG_DONTWAIT, NULL);
 
-    if (received <= 0) { /* Nothing, or an error of an earlier datagram; neither matters. */
+    if (received <= 0) { /* No data, or an error caused by an earlier datagram; ignore both. */
         return;
     }
     dns_worker_renew(worker);

@@ -25,18 +25,20 @@
 
 enum {
     RCODE_MASK = 0xf,
-    /* c-ares 1.18 iterates over every second since a channel was last used, so replace old ones. */
+    /* Maximum idle time before a c-ares channel is replaced. c-ares 1.18 iterates over every second
+     * since a channel was last used. */
     CHANNEL_IDLE_MS_MAX = 600000,
 };
 
-/* What c-ares is asked to send: a query for the NS records of the root. */
+/* The placeholder that c-ares is asked to send: a query for the NS records of the root. */
 static const uint8_t placeholder[] = {0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 1};
 
-/* --- answers --- */
+/* --- responses --- */
 
 enum match { MATCH_NOT, MATCH_FAILURE, MATCH_ANSWER };
 
-/* Whether the message answers what was asked; then `question_end` is set. */
+/* Checks whether the message is a response to our query. For MATCH_ANSWER, it also sets
+ * `question_end`. */
 static enum match upstream_match(struct dns_upstream *upstream, const uint8_t *message, size_t size)
 {
     struct dns_reader reader = dns_reader_from(message, size);
@@ -52,7 +54,7 @@ static enum match upstream_match(struct dns_upstream *upstream, const uint8_t *m
     if (reader.failed || id != upstream->id || (flags & DNS_FLAG_QR) == 0) {
         return MATCH_NOT;
     }
-    if (question_count != 1) { /* Old servers leave it out when they fail. */
+    if (question_count != 1) { /* Old servers omit the question from error responses. */
         return question_count == 0 && failure ? MATCH_FAILURE : MATCH_NOT;
     }
     (void)dns_reader_bytes(&asked, DNS_HEADER_BYTES);
@@ -62,7 +64,7 @@ static enum match upstream_match(struct dns_upstream *upstream, const uint8_t *m
                             slice_from((const char *)asked_name.wire, asked_name.size))) {
         return MATCH_NOT;
     }
-    const uint32_t kind = dns_reader_u32(&reader); /* type and class */
+    const uint32_t kind = dns_reader_u32(&reader); /* Type and class. */
 
     if (reader.failed ||
         (!asked.failed && dns_reader_left(&asked) >= 4 && kind != dns_reader_u32(&asked))) {
@@ -77,7 +79,7 @@ static uint8_t *upstream_message(const struct dns_upstream *upstream)
     return upstream->worker->tcp_out + DNS_FRAME_BYTES;
 }
 
-/* c-ares has dropped the placeholder: it was cancelled, or the socket failed. */
+/* Called when c-ares drops the placeholder, because it was cancelled or the socket failed. */
 static void upstream_on_end(void *context, int status, int timeouts, unsigned char *message,
                             int size)
 {
@@ -189,7 +191,7 @@ static void channel_destroy(struct dns_upstream *upstream)
     }
 }
 
-/* Makes sure that the upstream has a channel of this kind. */
+/* Ensures that the upstream has a channel of this kind. Returns false on failure. */
 static bool channel_open(struct dns_upstream *upstream, enum dns_upstream_kind kind)
 {
     char lookups[] = "b";

@@ -1,4 +1,4 @@
-/* Which names are kept, and when servers are asked about them. */
+/* Decides which entries the mirror keeps and when it fetches them from the servers. */
 
 #include "server/mirror/mirror.h"
 
@@ -11,38 +11,40 @@
 #include "server/mirror/mirror_internal.h"
 
 enum {
-    RETRY_MS_MIN = 250, /* after a failure; doubled with each */
+    RETRY_MS_MIN = 250, /* Delay after the first failed fetch; doubles with each failure. */
+    /* Maximum delay before a failed fetch of a mirror entry is retried. */
     RETRY_MS_MAX = 8000,
-    RETRY_WANTED_MS_MAX = 1000, /* while somebody may be waiting */
-    QUIET_MS = 5,               /* after an answer that says what is known */
-    LATER_MS = 100,             /* that a query waits when there were too many */
-    ABSENT_LATER_MS = 1000,     /* the same for names that do not exist */
-    CONFIRM_MS = 2000,          /* questions of that time are confirmed */
+    /* Maximum retry delay for a new mirror entry, for which a query may be waiting. */
+    RETRY_WANTED_MS_MAX = 1000,
+    QUIET_MS = 5,           /* Delay after a response without changes. */
+    LATER_MS = 100,         /* Delay of a fetch that exceeds a rate limit. */
+    ABSENT_LATER_MS = 1000, /* The same delay for names that do not exist. */
+    CONFIRM_MS = 2000,      /* mirror_confirm covers entries that were queried within this time. */
     HOUSEKEEPING_MS = 60 * 1000,
 };
 
-/* Names that nobody knew so far cost the servers a question each: so many of them a second. */
+/* Limits first fetches of new names, each of which costs the servers a request. */
 static const struct rate rate_new = {.limited = true, .per_second = 500, .burst = 100};
-/* Of those that turn out not to exist, so many are watched for their coming at once. */
+/* Limits the blocking queries that wait for a nonexistent name to appear. */
 static const struct rate rate_absent = {.limited = true, .per_second = 16, .burst = 32};
-/* A subject that changes all the time is asked for so often. */
+/* Limits the fetches of a single entry that changes constantly. */
 static const struct rate rate_changes = {.limited = true, .per_second = 10, .burst = 20};
 
 struct mirror_entry {
     bool used;
-    bool asking;     /* a fetch is under way, */
-    bool stale;      /* to which any server may answer, */
-    bool confirming; /* or for which mirror_confirm waits */
-    bool vouched;    /* by the leader, since the start */
+    bool asking;     /* A fetch is in progress. */
+    bool stale;      /* Any server may respond to that fetch. */
+    bool confirming; /* mirror_confirm is waiting for that fetch. */
+    bool vouched;    /* The leader has supplied the entry since this process started. */
     bool exists;
     enum dns_mirror_kind kind;
-    uint64_t index;    /* of the last answer; 0: there was none, ever */
-    uint64_t due_ms;   /* when to ask next, unless a fetch is under way */
-    uint64_t good_ms;  /* when the last answer was known to hold */
-    uint64_t asked_ms; /* when somebody asked for it last, as far as was looked */
-    unsigned failures; /* since the last answer */
+    uint64_t index;    /* Index of the last response, or 0 if there has never been one. */
+    uint64_t due_ms;   /* When to fetch next, unless a fetch is in progress. */
+    uint64_t good_ms;  /* When the entry was last known to be up to date. */
+    uint64_t asked_ms; /* When the entry was last queried; updated by entry_asked_ms. */
+    unsigned failures; /* Failed fetches since the last response. */
     struct rate_bucket changes;
-    struct buffer known; /* see mirror_store_put */
+    struct buffer known; /* See mirror_store_put. */
     size_t name_size;
     char name[MIRROR_NAME_BYTES_MAX];
 };
@@ -52,9 +54,9 @@ struct mirror {
     uint64_t housekeeping_ms;
     struct rate_bucket news, absents;
     uint64_t version;
-    unsigned confirming; /* fetches that mirror_confirm waits for */
+    unsigned confirming; /* Number of fetches that mirror_confirm is waiting for. */
     bool confirm_good;
-    size_t count; /* places that were ever used: the rest is memory that nobody touched */
+    size_t count; /* Number of slots ever used. The memory of the rest is untouched. */
     struct mirror_entry entries[MIRROR_ENTRIES_MAX];
 };
 
@@ -68,7 +70,7 @@ static bool bucket_take(struct rate_bucket *bucket, const struct rate *rate, uin
     return rate_take(bucket, rate, now_ms * 1000000);
 }
 
-/* When somebody asked for it last; DNS threads note that by the second. */
+/* Returns when the entry was last queried. DNS threads record that in whole seconds. */
 static uint64_t entry_asked_ms(const struct mirror *mirror, struct mirror_entry *entry)
 {
     const uint64_t noted_ms = 1000 * (uint64_t)mirror->options.asked_s(
@@ -80,7 +82,7 @@ static uint64_t entry_asked_ms(const struct mirror *mirror, struct mirror_entry 
     return entry->asked_ms;
 }
 
-/* A name that nobody is known to have. */
+/* Returns true if the name does not exist or has not been fetched yet. */
 static bool entry_is_absent(const struct mirror_entry *entry)
 {
     return entry->index == 0 || !entry->exists;
@@ -106,7 +108,7 @@ static void confirm_done(struct mirror *mirror, struct mirror_entry *entry, bool
     }
 }
 
-/* --- asking --- */
+/* --- fetching --- */
 
 static void entry_stop(struct mirror *mirror, struct mirror_entry *entry)
 {
@@ -125,7 +127,7 @@ static void entry_failed(struct mirror *mirror, struct mirror_entry *entry, uint
     entry->failures++;
     entry->due_ms = now_ms + (retry_ms < most_ms ? retry_ms : most_ms);
     if (entry->index == 0 && !entry->stale) {
-        entry->due_ms = now_ms; /* The next try is for any server. */
+        entry->due_ms = now_ms; /* Retry at once, this time accepting any server. */
     }
     confirm_done(mirror, entry, false);
 }
@@ -135,7 +137,8 @@ static void entry_ask(struct mirror *mirror, struct mirror_entry *entry, uint64_
     const bool first = entry->index == 0;
 
     assert(!entry->asking);
-    /* What nobody told of so far is asked of the leader and of any server in turns. */
+    /* Until an entry's first response arrives, attempts alternate between the leader and any
+     * server. */
     entry->stale = first && entry->failures % 2 == 1;
     const struct mirror_fetch fetch = {
         .kind = entry->kind,
@@ -152,25 +155,28 @@ static void entry_ask(struct mirror *mirror, struct mirror_entry *entry, uint64_
     }
 }
 
-/* When to ask again after an answer; `news`: there was something new in it. */
+/* Returns when to fetch the entry again after a response. `news` is true if the response had
+ * changes. */
 static uint64_t entry_next_ms(struct mirror *mirror, struct mirror_entry *entry, bool news,
                               uint64_t now_ms)
 {
-    if (entry->kind == DNS_MIRROR_ADDRESS) { /* It is the whole catalog's. */
+    /* This entry covers the whole catalog, so fetch it rarely. */
+    if (entry->kind == DNS_MIRROR_ADDRESS) {
         return now_ms + MIRROR_ADDRESSES_MS;
     }
     if (!entry->exists && !bucket_take(&mirror->absents, &rate_absent, now_ms)) {
         return now_ms + ABSENT_LATER_MS;
     }
-    /* The index of a node moves with every node's, so that a query which comes late is answered at
-     * once, for nothing: the next one must not be late for that. */
+    /* A node's index advances whenever any node changes, so a delayed fetch often returns at once
+     * with no change. Such a response must not count against the rate limit, or the next fetch
+     * would be delayed too. */
     if (!news) {
         return now_ms + QUIET_MS;
     }
     return bucket_take(&entry->changes, &rate_changes, now_ms) ? now_ms : now_ms + LATER_MS;
 }
 
-/* Brings the answer into the store. */
+/* Writes a response to the store. Logs a warning and returns false on failure. */
 static bool entry_take(struct mirror *mirror, struct mirror_entry *entry, uint64_t index,
                        struct slice records, bool *news)
 {
@@ -202,13 +208,14 @@ void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uin
     assert(place < MIRROR_ENTRIES_MAX);
     assert(entry->used && entry->asking);
     entry->asking = false;
-    /* Without a leader nobody knows that something is not there: the server may have just begun to
-     * read its log. */
+    /* Do not trust an empty stale response, because that server may have only just begun to replay
+     * its log. */
     if (index == 0 || (entry->stale && records.size == 0)) {
         entry_failed(mirror, entry, now_ms);
         return;
     }
-    /* The waiting time of a blocking query ends with the index that it had. */
+    /* A blocking query that times out returns the same index, and then there is nothing to
+     * store. */
     if ((!entry->vouched || index != entry->index) &&
         !entry_take(mirror, entry, index, records, &news)) {
         entry_failed(mirror, entry, now_ms);
@@ -225,9 +232,10 @@ void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uin
     confirm_done(mirror, entry, true);
 }
 
-/* --- what is kept --- */
+/* --- adding and evicting entries --- */
 
-/* False: the store cannot forget it now, so it must be kept up to date. */
+/* Removes an entry. Returns false if the store cannot delete it now, in which case it must still be
+ * kept up to date. */
 static bool entry_drop(struct mirror *mirror, struct mirror_entry *entry)
 {
     if (entry->index != 0 &&
@@ -255,8 +263,10 @@ static struct mirror_entry *entry_find(struct mirror *mirror, enum dns_mirror_ki
     return NULL;
 }
 
-/* A place for another name; NULL: there is none. Names that anybody may invent take it from their
- * like alone, and never from one whose first answer is still to come. */
+/* Returns a slot for a new entry, evicting one if necessary, or NULL if there is none. Nonexistent
+ * names are evicted first. Once there are MIRROR_ABSENT_MAX of them, only they are evicted, so that
+ * invented names cannot displace real ones. An entry that is waiting for its first response is
+ * never evicted. */
 static struct mirror_entry *entry_make_room(struct mirror *mirror)
 {
     struct mirror_entry *vacant = NULL;
@@ -312,7 +322,7 @@ static struct mirror_entry *entry_add(struct mirror *mirror, enum dns_mirror_kin
 void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind kind,
                  struct slice name)
 {
-    /* Addresses are fetched all together. */
+    /* All addresses are fetched as one entry. */
     name = kind == DNS_MIRROR_ADDRESS ? MIRROR_ALL : name;
     struct mirror_entry *entry = entry_find(mirror, kind, name);
 
@@ -326,7 +336,8 @@ void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind ki
     }
 }
 
-/* While the servers are silent nothing is dropped: nobody could bring it back. */
+/* Returns true if the entry has not been queried for long enough to be dropped. A fetched entry is
+ * kept while the servers are unreachable, because it could not be fetched again. */
 static bool entry_is_idle(const struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
 {
     const uint64_t asked_ms = entry_asked_ms(mirror, entry);
@@ -363,13 +374,14 @@ uint64_t mirror_turn(struct mirror *mirror, uint64_t now_ms)
     return next_ms;
 }
 
-/* --- how old --- */
+/* --- freshness --- */
 
 void mirror_confirm(struct mirror *mirror, uint64_t now_ms)
 {
     assert(mirror->confirming == 0);
     mirror->confirm_good = true;
-    mirror->confirming = 1; /* So that none ends it while others are still to be asked. */
+    /* Hold one count, so that a fetch that fails at once cannot finish early. */
+    mirror->confirming = 1;
     for (size_t i = 0; i < mirror->count; i++) {
         struct mirror_entry *entry = &mirror->entries[i];
 
@@ -419,7 +431,7 @@ uint64_t mirror_fresh_ms(const struct mirror *mirror, uint64_t now_ms)
     return fresh_ms;
 }
 
-/* --- life --- */
+/* --- creating and freeing --- */
 
 struct load {
     struct mirror *mirror;
@@ -441,7 +453,7 @@ static void load_entry(void *context, enum dns_mirror_kind kind, struct slice na
 int mirror_new(const struct mirror_options *options, uint64_t now_ms, struct mirror **out,
                struct errmsg *err)
 {
-    struct mirror *mirror = calloc(1, sizeof(*mirror)); /* untouched pages cost nothing */
+    struct mirror *mirror = calloc(1, sizeof(*mirror)); /* Untouched pages cost nothing. */
     struct load load = {mirror, now_ms};
 
     if (mirror == NULL) {

@@ -1,17 +1,17 @@
 #ifndef SERVER_MIRROR_MIRROR_H
 #define SERVER_MIRROR_MIRROR_H
 
-/* The part of the catalog that a client agent's DNS answers from: the services, nodes and addresses
- * that were asked for in the last minutes, each kept up to date by a blocking query to the servers.
- * What a server told stays until another one tells something else: DNS goes on while no server is
- * in reach, and after a restart of the agent.
+/* The mirror is the part of the catalog from which a client agent answers DNS queries. It holds the
+ * services, nodes and addresses that were queried in the last few minutes, and keeps each entry up
+ * to date with a blocking query to the servers. An entry stays valid until a server reports
+ * something else, so DNS keeps working while no server is reachable and after the agent restarts.
  *
- * Every answer is one that the leader vouches for (a default read), so no server that has just
- * started, or that was cut off, can empty the mirror. Only a name that nobody told of so far may
- * come from any server while there is no leader, and only if it exists.
+ * Entries come from the leader (default consistency), so a server that has just started or is
+ * partitioned cannot empty the mirror. There is one exception: while there is no leader, any server
+ * may supply a name that is not mirrored yet, provided that the name exists.
  *
- * Pure: who fetches, and what time it is, the owner says. Times are milliseconds of
- * CLOCK_MONOTONIC. No callback comes from DNS threads; mirror_find alone is for those. */
+ * This module does no network I/O and reads no clock. The caller supplies both, with times in
+ * milliseconds of CLOCK_MONOTONIC. DNS threads may call only mirror_find. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -22,72 +22,83 @@
 #include "kv/util/slice.h"
 
 enum {
-    MIRROR_ENTRIES_MAX = 512, /* the one that was asked for longest ago makes room */
-    MIRROR_ABSENT_MAX = 64,   /* of them that do not exist, or that nobody told of yet: anybody may
-                                 invent names */
+    /* Maximum number of entries in the DNS mirror. The least recently queried one is evicted. */
+    MIRROR_ENTRIES_MAX = 512,
+    /* Maximum number of mirror entries for names that do not exist or have not been fetched yet,
+     * because clients can invent any number of names. */
+    MIRROR_ABSENT_MAX = 64,
+    /* Maximum length of a mirror entry's name. */
     MIRROR_NAME_BYTES_MAX = 255,
-    MIRROR_IDLE_MS = 10 * 60 * 1000, /* what nobody has asked for that long is dropped */
-    MIRROR_ADDRESSES_MS = 10 * 1000, /* that names of addresses may be behind */
-    MIRROR_FIRST_MS = 1000,          /* that a first question waits for the leader's word */
+    /* An entry that has not been queried for this long is dropped. */
+    MIRROR_IDLE_MS = 10 * 60 * 1000,
+    /* Interval at which the table for reverse lookups is refreshed. */
+    MIRROR_ADDRESSES_MS = 10 * 1000,
+    MIRROR_FIRST_MS = 1000, /* How long the first fetch of an entry waits for the leader. */
 };
 
-enum mirror_error { MIRROR_EINVAL = -601 /* an answer that is none; beside the store's errors */ };
+enum mirror_error { MIRROR_EINVAL = -601 /* A server's response is invalid. */ };
 
-/* A question for the servers. Borrowed for the call. */
+/* A request to the servers for one entry. It is borrowed for the call. */
 struct mirror_fetch {
     enum dns_mirror_kind kind;
     struct slice name;
-    uint64_t index;     /* 0: to be answered at once; else when there is another index */
-    bool stale;         /* any server may answer, be there a leader or not */
-    uint64_t answer_ms; /* how long to wait for the answer; 0: as usual */
+    uint64_t index;     /* Block until the index differs from this one; 0 means do not block. */
+    bool stale;         /* Any server may respond, even without a leader. */
+    uint64_t answer_ms; /* Timeout for the response; 0 means the default. */
 };
 
 struct mirror_options {
     struct store *store;
     void *context;
-    /* Asks; later, not from inside the call, mirror_answered with `place`. False: it cannot be
-     * asked now. */
+    /* Sends a request for the entry in slot `place`. Report its outcome with mirror_answered, but
+     * not from within this call. Returns false if the request cannot be sent now. */
     bool (*fetch)(void *context, unsigned place, const struct mirror_fetch *fetch);
     void (*cancel)(void *context, unsigned place);
-    /* dns_server_asked_s */
+    /* Returns when an entry was last queried; see dns_server_asked_s. */
     uint32_t (*asked_s)(void *context, enum dns_mirror_kind kind, struct slice name);
-    /* Something has come that was not there before: dns_server_mirrored. */
+    /* Called when an entry has been fetched for the first time; see dns_server_mirrored. */
     void (*on_news)(void *context);
-    /* What mirror_confirm asked for is done. */
+    /* Called when a mirror_confirm completes. */
     void (*on_confirmed)(void *context, bool good);
 };
 
 struct mirror;
 
-/* Takes up what the store has from an earlier life. Options are copied, the store is borrowed. On
- * failure it is not a mirror's, or damaged. */
+/* Creates a mirror and loads the entries that the store has from an earlier run. The options are
+ * copied and the store is borrowed. The caller frees `*out` with mirror_free. Returns a store
+ * error, with the reason in `err`, if memory runs out or the store does not hold a valid mirror. */
 int mirror_new(const struct mirror_options *options, uint64_t now_ms, struct mirror **out,
                struct errmsg *err);
-/* Cancels what is being fetched. Accepts NULL. */
+/* Cancels all fetches and frees the mirror. Accepts NULL. */
 void mirror_free(struct mirror *mirror);
 
-/* For dns_mirror: whether the store has all of a subject. From any thread. */
+/* Implements dns_mirror.find. Returns true if the store has the entry, and then fills in `out`,
+ * which borrows from `txn`. May be called from any thread. */
 bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
                  struct dns_mirrored *out);
-/* Somebody waits for it. */
+/* Adds an entry that a query is waiting for; the next mirror_turn fetches it. `name` is copied.
+ * Does nothing if the name is too long or no entry can be evicted. */
 void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind kind,
                  struct slice name);
-/* The answer to a fetch. `index` 0: there is none. */
+/* Reports the outcome of the fetch for slot `place`. `records` is the response, borrowed for the
+ * call. An `index` of 0 means that the fetch failed; it will be retried. */
 void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uint64_t index,
                      struct slice records);
-/* Fetches what is due. Returns when it is to be called next; after mirror_want and mirror_answered
- * it is to be called anyway. */
+/* Starts the fetches that are due and drops idle entries. Returns the time at which to call it
+ * again. Also call it after mirror_want and mirror_answered. */
 uint64_t mirror_turn(struct mirror *mirror, uint64_t now_ms);
 
-/* Has the leader asked for everything that was asked for in the last seconds; on_confirmed follows,
- * also from inside the call. One at a time. */
+/* Fetches from the leader every entry that was queried in the last few seconds, and then calls
+ * on_confirmed, possibly before it returns. Only one confirmation may run at a time. */
 void mirror_confirm(struct mirror *mirror, uint64_t now_ms);
-/* The servers would answer differently now, at the same index: all is asked for again. */
+/* Fetches all entries again. Call it when the servers' responses may have changed although the
+ * index has not. */
 void mirror_refresh(struct mirror *mirror, uint64_t now_ms);
-/* Another number after each change of the store. */
+/* Returns a number that changes whenever the mirror's contents change. */
 uint64_t mirror_version(const struct mirror *mirror);
-/* When the mirror was as the cluster's catalog at last: now, while the servers answer. 0: not since
- * the start. */
+/* Returns the last time at which the mirror was known to match the cluster's catalog. This is
+ * `now_ms` while the servers are responding, and 0 if that has not been the case since the
+ * start. */
 uint64_t mirror_fresh_ms(const struct mirror *mirror, uint64_t now_ms);
 
 #endif

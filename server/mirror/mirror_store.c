@@ -1,4 +1,5 @@
-/* Answers of servers, brought into the mirror's store with the state machine's own code. */
+/* Writes the servers' responses to the mirror's store, using the state machine's own catalog
+ * code. */
 
 #include <arpa/inet.h>
 #include <assert.h>
@@ -10,18 +11,19 @@
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
-/* Keys of marks in STORE_SETTING: this, the kind as a letter, the subject's name. */
+/* A mark's key in STORE_SETTING is this prefix, a letter for the kind, and the entry's name. */
 #define MARK_PREFIX "mirror "
 static const char mark_kinds[DNS_MIRROR_KINDS] = {'s', 'n', 'a'};
 
-/* Keys in STORE_SETTING of what addresses are called: this and the address. Values are as those of
- * marks. */
+/* A reverse lookup's key in STORE_SETTING is this prefix and the address. Its value is encoded like
+ * a mark. */
 #define ADDRESS_PREFIX "address "
 
 enum { MARK_KEY_BYTES = sizeof(MARK_PREFIX) + MIRROR_NAME_BYTES_MAX };
 
-/* Names in STORE_INDEX of the answer that last told of a node and its own checks. Two services on
- * one node come in different answers, and the one that was made first may come last. */
+/* Prefix of the STORE_INDEX records that hold, for each node, the index of the newest response that
+ * described the node and its node-level checks. Two services on one node arrive in separate
+ * responses, and the older response may arrive last. */
 #define NODE_PREFIX "mirror."
 
 enum { NODE_KEY_BYTES = sizeof(NODE_PREFIX) + CATALOG_NAME_BYTES_MAX };
@@ -32,7 +34,7 @@ struct mark {
     uint64_t index;
     bool exists;
     bool of_service;
-    struct slice name; /* what dns_mirrored has */
+    struct slice name; /* See dns_mirrored.name. */
 };
 
 static struct slice mark_key(char out[MARK_KEY_BYTES], enum dns_mirror_kind kind, struct slice name)
@@ -121,7 +123,8 @@ bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice 
     return true;
 }
 
-/* Visits the marks whose keys begin so; `visit` must not write. */
+/* Calls `visit` for each mark whose key starts with `prefix`. The callback must not write to the
+ * store. */
 static int marks_visit(struct store_txn *txn, struct slice prefix,
                        void (*visit)(void *context, enum dns_mirror_kind kind,
                                      const struct mark *mark, struct slice name),
@@ -151,16 +154,16 @@ static int marks_visit(struct store_txn *txn, struct slice prefix,
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-/* --- an answer taken apart --- */
+/* --- parsing a response --- */
 
-/* A record's place in the catalog. */
+/* Identifies a service or check in the catalog. */
 struct place {
     struct slice node;
     struct slice id;
 };
 
 struct places {
-    struct place *list; /* owned; sorted once all are there */
+    struct place *list; /* Owned; sorted once it is complete. */
     size_t count;
 };
 
@@ -183,24 +186,24 @@ static bool places_have(const struct places *places, struct slice node, struct s
 
 struct answer {
     struct store_txn txn;
-    uint64_t index;        /* the cluster's */
-    uint64_t before;       /* the index of the subject's last answer */
-    uint64_t applied;      /* the mirror's own, of this change */
-    struct slice service;  /* SERVICE: whose instances are told; else empty */
-    struct slice records;  /* registrations */
-    struct places places;  /* of the services */
-    struct places checks;  /* of the checks */
-    struct buffer known;   /* u64 hashes of what was applied before, sorted; borrowed */
-    struct buffer told;    /* of this answer's */
-    struct buffer changed; /* names of nodes with records that are new */
-    struct buffer scratch; /* a registration's checks */
-    struct buffer gone;    /* what is to be removed: pairs of strings */
-    struct buffer ended;   /* sessions, of which there are none */
+    uint64_t index;        /* The response's index in the cluster. */
+    uint64_t before;       /* The index of the entry's previous response. */
+    uint64_t applied;      /* The mirror's own index for this change. */
+    struct slice service;  /* The service's name, or empty for other kinds of entry. */
+    struct slice records;  /* The response: a list of registration commands. */
+    struct places places;  /* The service instances in the response. */
+    struct places checks;  /* The checks in the response. */
+    struct buffer known;   /* Sorted u64 hashes of the previous response's records; borrowed. */
+    struct buffer told;    /* Hashes of this response's records. */
+    struct buffer changed; /* Names of the nodes that have new or changed records. */
+    struct buffer scratch; /* The filtered checks of one registration. */
+    struct buffer gone;    /* Records to remove, as pairs of node name and ID. */
+    struct buffer ended;   /* Required by the catalog functions; a mirror has no sessions. */
     struct errmsg *err;
 };
 
-/* The next registration of the answer. False at its end. What is no registration sets
- * reader->failed. */
+/* Reads the next registration from a response. Returns false at the end. For anything other than a
+ * registration, it also sets reader->failed. */
 static bool answer_next(struct reader *reader, struct catalog_registration *out)
 {
     if (reader->failed || reader->at == reader->end) {
@@ -232,7 +235,7 @@ static void answer_list(struct answer *answer)
         for (uint32_t i = 0; i < registration.check_count; i++) {
             const bool decoded = catalog_check_decode(reader_string(&checks), &check);
 
-            assert(decoded); /* As part of the registration. */
+            assert(decoded); /* Validated with the registration. */
             if (answer->checks.list != NULL) {
                 answer->checks.list[answer->checks.count] =
                     (struct place){registration.node.name, check.id};
@@ -242,7 +245,8 @@ static void answer_list(struct answer *answer)
     }
 }
 
-/* Whether the answer is one about the subject. */
+/* Returns true if the response is well-formed and, for a service, contains only instances of that
+ * service. */
 static bool answer_valid(const struct answer *answer)
 {
     struct reader it = reader_from(answer->records);
@@ -266,7 +270,7 @@ static int answer_begin(struct answer *answer, struct store *store)
         return errmsg_set(answer->err, MIRROR_EINVAL,
                           "the response is not a valid list of registrations");
     }
-    answer_list(answer); /* counts */
+    answer_list(answer); /* The first pass only counts. */
     answer->places.list = calloc(answer->places.count + 1, sizeof(struct place));
     answer->checks.list = calloc(answer->checks.count + 1, sizeof(struct place));
     if (answer->places.list == NULL || answer->checks.list == NULL) {
@@ -286,7 +290,7 @@ static int answer_begin(struct answer *answer, struct store *store)
     return rc == 0 ? store_applied_set(&answer->txn, 1, answer->applied) : rc;
 }
 
-/* Ends the transaction, with success only if nothing has failed. */
+/* Commits the transaction if `rc` is 0 and aborts it otherwise, and frees the buffers. */
 static int answer_end(struct answer *answer, int rc)
 {
     if (answer->txn.mdb_txn != NULL) {
@@ -326,7 +330,7 @@ static struct slice node_key(char out[NODE_KEY_BYTES], struct slice node)
 {
     const size_t size = sizeof(NODE_PREFIX) - 1;
 
-    assert(node.size <= CATALOG_NAME_BYTES_MAX); /* It is, or was, in the catalog. */
+    assert(node.size <= CATALOG_NAME_BYTES_MAX); /* The name came from the catalog. */
     memcpy(out, NODE_PREFIX, size);
     for (size_t i = 0; i < node.size; i++) {
         out[size + i] = slice_lower(node.data[i]);
@@ -334,8 +338,8 @@ static struct slice node_key(char out[NODE_KEY_BYTES], struct slice node)
     return slice_from(out, size + node.size);
 }
 
-/* Whether another answer has told more lately of the node itself. The index of a service moves with
- * each change of its nodes, so the higher one has seen the last change. */
+/* Reports whether a newer response has already described the node. A service's index advances with
+ * every change to its nodes, so the response with the higher index has the more recent data. */
 static int node_is_newer(struct answer *answer, struct slice node, bool *newer)
 {
     char key[NODE_KEY_BYTES];
@@ -361,8 +365,7 @@ static void mark_holds_node(void *context, enum dns_mirror_kind kind, const stru
     holder->held = holder->held || slice_equal_nocase(mark->name, holder->node);
 }
 
-/* Removes a node that was there for a service or a question that is gone, unless something else
- * needs it. */
+/* Removes a node, unless a mirrored service instance or node entry still needs it. */
 static int node_release(struct answer *answer, struct slice node)
 {
     struct holder holder = {.node = node};
@@ -392,10 +395,10 @@ static int node_release(struct answer *answer, struct slice node)
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-/* --- what comes --- */
+/* --- adding records --- */
 
-/* Whether the instance is another service's by now: an id may have changed its service, and the
- * answer about the other one may have come first. */
+/* Reports whether the instance now belongs to another service. A service ID can move to another
+ * service name, and the newer response for that name may have arrived first. */
 static int instance_is_lost(struct answer *answer, const struct catalog_registration *registration,
                             bool *lost)
 {
@@ -418,7 +421,8 @@ static int instance_is_lost(struct answer *answer, const struct catalog_registra
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-/* Leaves the service's own checks alone in the registration, or the node's. */
+/* Filters the registration's checks. Keeps only the node-level checks if `of_node` is true, and
+ * otherwise only the service checks. */
 static void registration_keep_checks(struct answer *answer,
                                      struct catalog_registration *registration, bool of_node)
 {
@@ -453,8 +457,8 @@ static int answer_register(struct answer *answer, struct catalog_registration *r
     if (rc != 0 || lost || (newer && answer->service.size == 0)) {
         return rc;
     }
-    /* Ids would let a node that was renamed, or replaced, take records along that other answers
-     * have brought, and will tell about themselves. */
+    /* Clear the node ID. Otherwise, renaming or replacing a node would remove records that belong
+     * to other entries, which receive their own updates. */
     registration->node.id = SLICE_EMPTY;
     registration->address_optional = true;
     registration->skip_node_update = newer;
@@ -488,11 +492,12 @@ static int hash_compare(const void *left, const void *right)
     return (a > b) - (a < b);
 }
 
-/* Notes the record's hash; true if the last answer had the same one. */
+/* Adds the record's hash to answer->told. Returns true if the previous response had the same
+ * record. */
 static bool answer_knows(struct answer *answer, const char *record, const char *end)
 {
     const size_t count = answer->known.size / sizeof(uint64_t);
-    uint64_t hash = HASH_INITIAL; /* FNV-1a, by words */
+    uint64_t hash = HASH_INITIAL; /* FNV-1a, one word at a time. */
 
     for (; record < end; record += sizeof(uint64_t)) {
         const size_t left = (size_t)(end - record);
@@ -506,8 +511,8 @@ static bool answer_knows(struct answer *answer, const char *record, const char *
     return count > 0 && bsearch(&hash, answer->known.data, count, sizeof(hash), hash_compare);
 }
 
-/* Whether the store still has what the last answer said of the node: another subject's may have
- * told more since, such as a check that has gone again by now. */
+/* Reports whether the node is still as this entry's previous response left it. Another entry's
+ * response may have changed it since, for example by adding a check that no longer exists. */
 static int node_is_untouched(struct answer *answer, struct slice node, bool *untouched)
 {
     char key[NODE_KEY_BYTES];
@@ -518,7 +523,8 @@ static int node_is_untouched(struct answer *answer, struct slice node, bool *unt
     return rc;
 }
 
-/* Registers what is new; `*first` is the name of the first node. */
+/* Registers the records that are new or changed. Sets `*first` to the name of the first node in the
+ * response. */
 static int answer_register_all(struct answer *answer, struct slice *first)
 {
     struct reader it = reader_from(answer->records);
@@ -531,7 +537,8 @@ static int answer_register_all(struct answer *answer, struct slice *first)
             *first = registration.node.name;
         }
         if (answer->service.size == 0 && registration.has_service) {
-            continue; /* A node comes with its services, which are others' to ask for. */
+            /* A node's response includes its services, but those belong to service entries. */
+            continue;
         }
         bool known = answer_knows(answer, record, it.at);
 
@@ -550,9 +557,9 @@ static int answer_register_all(struct answer *answer, struct slice *first)
     return rc == 0 && (answer->told.failed || answer->changed.failed) ? STORE_ENOMEM : rc;
 }
 
-/* --- what goes --- */
+/* --- removing records --- */
 
-/* Notes the instances that the answer does not have any more. */
+/* Adds the stored instances that are missing from the response to answer->gone. */
 static int answer_find_gone(struct answer *answer)
 {
     struct catalog_scan scan;
@@ -581,7 +588,7 @@ static int answer_remove_instances(struct answer *answer)
         const struct slice node = reader_string(&it);
         const struct slice id = reader_string(&it);
 
-        assert(!it.failed); /* Our own bytes. */
+        assert(!it.failed); /* answer_find_gone encoded these bytes. */
         rc = catalog_deregister(&answer->txn, answer->applied,
                                 (struct session_stamp){.term = 1, .now_ms = 1}, node, id,
                                 SLICE_EMPTY, &answer->ended);
@@ -593,7 +600,7 @@ static int answer_remove_instances(struct answer *answer)
     return rc;
 }
 
-/* Notes the checks of a node that the answer tells about and does not have any more. */
+/* Adds a node's checks to answer->gone if the response covers them but no longer contains them. */
 static int answer_find_checks(struct answer *answer, struct slice node)
 {
     struct catalog_scan scan;
@@ -609,7 +616,8 @@ static int answer_find_checks(struct answer *answer, struct slice node)
         return rc;
     }
     while ((rc = catalog_checks_next(&scan, &check)) == 0) {
-        /* An instance that the answer has may be another service's by now. */
+        /* An instance in the response may now belong to another service, so check the stored
+         * name. */
         const bool told =
             check.service_id.size == 0
                 ? !newer
@@ -634,8 +642,8 @@ static int answer_remove_checks(struct answer *answer)
     while (rc == 0 && !reader_done(&it)) {
         const struct slice next = reader_string(&it);
 
-        assert(!it.failed);             /* Our own bytes. */
-        if (!slice_equal(next, node)) { /* Those of one node come together. */
+        assert(!it.failed);             /* answer_register_all encoded these bytes. */
+        if (!slice_equal(next, node)) { /* The entries for one node are adjacent. */
             node = next;
             rc = answer_find_checks(answer, node);
         }
@@ -654,9 +662,10 @@ static int answer_remove_checks(struct answer *answer)
     return rc;
 }
 
-/* --- the whole --- */
+/* --- applying a response --- */
 
-/* An address as DNS asks for it: IPv4 also where it is written as IPv6. */
+/* Formats an address as reverse lookups spell it, converting IPv4-mapped IPv6 to IPv4. Returns
+ * false if `text` is not an IP address. */
 static bool address_normalize(struct slice text, char out[INET6_ADDRSTRLEN])
 {
     char copy[INET6_ADDRSTRLEN];
@@ -677,7 +686,8 @@ static bool address_normalize(struct slice text, char out[INET6_ADDRSTRLEN])
                : inet_ntop(AF_INET6, &v6, out, INET6_ADDRSTRLEN) != NULL;
 }
 
-/* Notes what addresses are called: the first node that has one, or else the first service. */
+/* Stores the reverse lookups for the nodes or the services in the response. The first name stored
+ * for an address wins. */
 static int answer_put_addresses(struct answer *answer, bool of_services)
 {
     struct reader it = reader_from(answer->records);
@@ -715,7 +725,7 @@ static int answer_apply_addresses(struct answer *answer)
     return rc == 0 ? answer_put_addresses(answer, true) : rc;
 }
 
-/* Brings the store in line with the answer. `mark` gets what is to be remembered of it. */
+/* Updates the store to match the response, and fills in the entry's new `mark`. */
 static int answer_apply(struct answer *answer, enum dns_mirror_kind kind, struct slice name,
                         struct mark *mark)
 {
@@ -727,7 +737,7 @@ static int answer_apply(struct answer *answer, enum dns_mirror_kind kind, struct
     if (rc != 0 && rc != STORE_ENOTFOUND) {
         return rc;
     }
-    /* Copied: the first write ends what was borrowed. */
+    /* Copy the name, because the first write invalidates slices read from the store. */
     const size_t old_size = before.name.size <= sizeof(old_node) ? before.name.size : 0;
 
     memcpy(old_node, old_size == 0 ? "" : before.name.data, old_size);
@@ -735,7 +745,8 @@ static int answer_apply(struct answer *answer, enum dns_mirror_kind kind, struct
         mark->exists = true;
         return answer_apply_addresses(answer);
     }
-    /* Another cluster, or one that was made anew, counts from the start again. */
+    /* If the index has gone backwards, the cluster was replaced or rebuilt, and the saved node
+     * indexes are meaningless. */
     answer->before = before.index;
     rc = 0;
     if (before.index > answer->index) {
@@ -752,7 +763,7 @@ static int answer_apply(struct answer *answer, enum dns_mirror_kind kind, struct
     }
     mark->name = first;
     if (rc == 0 && old_size > 0 && !slice_equal_nocase(first, slice_from(old_node, old_size))) {
-        /* The name stood for another node, which only this mark may have kept. */
+        /* The name used to resolve to another node, which may no longer be needed. */
         rc = mark_put(&answer->txn, kind, name, mark);
         rc = rc == 0 ? node_release(answer, slice_from(old_node, old_size)) : rc;
     }
@@ -795,7 +806,7 @@ int mirror_store_put(struct store *store, enum dns_mirror_kind kind, struct slic
 
 int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct slice name)
 {
-    struct answer answer = {.index = UINT64_MAX, /* newer than all */
+    struct answer answer = {.index = UINT64_MAX, /* Newer than any real response. */
                             .service = kind == DNS_MIRROR_SERVICE ? name : SLICE_EMPTY,
                             .records = SLICE_EMPTY};
     char key[MARK_KEY_BYTES];

@@ -221,8 +221,8 @@ void store_savepoint_rollback(struct store_txn *txn, struct store_savepoint *sav
  * not exist. */
 int store_get(struct store_txn *txn, enum store_table table, struct slice key, struct slice *value);
 /* Inserts or replaces a record, copying the key and value. The value must not point into memory
- * read from this transaction. Returns STORE_EFULL if the size limit is reached. Any failure breaks
- * the transaction. */
+ * read from this transaction. Returns STORE_EFULL if the size limit is reached. After a failure,
+ * the caller must abort the transaction. */
 int store_put(struct store_txn *txn, enum store_table table, struct slice key, struct slice value);
 /* Deletes a record. Returns STORE_ENOTFOUND if the key does not exist. */
 int store_delete(struct store_txn *txn, enum store_table table, struct slice key);

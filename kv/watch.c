@@ -1,3 +1,5 @@
+/* The table in which blocking queries wait for changes. */
+
 #include "kv/watch.h"
 
 #include <assert.h>
@@ -6,9 +8,7 @@
 
 #include "kv/util/hash.h"
 
-/* The wait table for blocking queries.
- *
- * A slot holds all waiters for one key, or one key prefix, of a topic. A slot stays in the hash
+/* A slot holds all waiters for one key, or one key prefix, of a topic. A slot stays in the hash
  * table as long as it has waiters. A changed key is looked up once as a key, and once as a prefix
  * for each prefix length that has waiters.
  *

@@ -7,9 +7,11 @@
 
 #include "dns/resolver/dns_resolver.h"
 
-/* IP_TEXT_BYTES_MAX is the buffer size for an IP address as text. The others are the label counts
- * of reverse names. */
-enum { IP_TEXT_BYTES_MAX = 64, ARPA_V4_LABELS = 6, ARPA_V6_LABELS = 34 };
+enum {
+    IP_TEXT_BYTES_MAX = 64, /* Buffer size for an IP address as text. */
+    ARPA_V4_LABELS = 6,
+    ARPA_V6_LABELS = 34
+};
 
 static struct slice label_at(const uint8_t *wire, const struct dns_name_text *name, size_t index)
 {

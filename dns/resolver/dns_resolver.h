@@ -399,6 +399,7 @@ bool dns_cache_name(struct dns_cache *cache, struct slice text, struct dns_name 
                     struct dns_name **out);
 
 /* --- dns_mirror_view.c --- */
+
 /* Returns the index in dns_mirror_view.asked that holds the last use of a mirror entry. */
 size_t dns_mirror_slot(enum dns_mirror_kind kind, struct slice name);
 
@@ -486,6 +487,7 @@ size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_servi
                         struct dns_record *records);
 
 /* --- dns_lookup.c --- */
+
 /* Fills in the response to a service query. Sets NXDOMAIN if the service has no healthy
  * instance. */
 void dns_lookup_service(struct dns_resolver *r, const struct dns_target *target);
@@ -501,13 +503,14 @@ bool dns_node_find(struct dns_resolver *r, const struct dns_target *target,
  * number. Adds the servers' addresses to the additional section. */
 size_t dns_lookup_name_servers(struct dns_resolver *r, struct dns_record *records);
 
-/* --- dns_reverse.c ---
- *
- * Fills in the response to a reverse lookup. Returns false if no node or service has the
+/* --- dns_reverse.c --- */
+
+/* Fills in the response to a reverse lookup. Returns false if no node or service has the
  * address. */
 bool dns_lookup_reverse(struct dns_resolver *r);
 
 /* --- dns_record.c --- */
+
 /* Allocates `size` bytes that are valid for the current response. Returns NULL if the arena is
  * full. */
 void *dns_arena_take(struct dns_resolver *r, size_t size);
@@ -557,17 +560,17 @@ void dns_add_additional(struct dns_resolver *r, const struct dns_record *record)
 /* Returns a pseudo-random number below `bound`, which must be between 1 and UINT32_MAX. */
 size_t dns_random_below(struct dns_resolver *r, size_t bound);
 
-/* --- dns_chase.c ---
- *
- * Writes up to `records_max` records from a recursor's response for an external name to `records`,
+/* --- dns_chase.c --- */
+
+/* Writes up to `records_max` records from a recursor's response for an external name to `records`,
  * and returns their number. If the name has not been resolved yet, adds it to r->wanted and returns
  * 0. With `addresses_only`, only CNAME, A and AAAA records are used. */
 size_t dns_chase(struct dns_resolver *r, const struct dns_name_text *name, bool addresses_only,
                  struct dns_record *records, size_t records_max);
 
-/* --- dns_message.c ---
- *
- * Writes the response to `out`, shortened to the client's size limit. Returns its size, or 0 if
+/* --- dns_message.c --- */
+
+/* Writes the response to `out`, shortened to the client's size limit. Returns its size, or 0 if
  * `out_bytes` is too small. */
 size_t dns_message_write(struct dns_resolver *r, void *out, size_t out_bytes);
 

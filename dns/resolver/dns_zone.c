@@ -125,8 +125,10 @@ static bool zone_names(struct dns_zone *zone)
     return dns_name_size(&zone->mailbox_name) <= DNS_NAME_BYTES_MAX;
 }
 
-/* A recursor's default port, and the buffer size for its address as text. */
-enum { RECURSOR_PORT_DEFAULT = 53, RECURSOR_TEXT_BYTES_MAX = 64 };
+enum {
+    RECURSOR_PORT_DEFAULT = 53,
+    RECURSOR_TEXT_BYTES_MAX = 64 /* Buffer size for a recursor's address as text. */
+};
 
 /* Parses "ip", "ip:port" or "[ip6]:port". Returns false for anything else. */
 static bool recursor_parse(const char *text, struct dns_recursor *out)

@@ -225,9 +225,9 @@ static inline void dns_worker_count(struct dns_worker *worker, enum dns_count wh
 /* Counts a response by its rcode and TC flag. */
 void dns_worker_count_answer(struct dns_worker *worker, const uint8_t *message);
 
-/* --- dns_client.c ---
- *
- * Returns the peer's address, with IPv4 mapped to IPv6. */
+/* --- dns_client.c --- */
+
+/* Returns the peer's address, with IPv4 mapped to IPv6. */
 struct in6_addr dns_client_address(const struct sockaddr_storage *peer);
 /* Returns a hash of the sender's address, for per-client limits. */
 uint32_t dns_client_hash(const struct dns_asker *asker);
@@ -247,6 +247,7 @@ void dns_client_answer(struct dns_worker *worker, struct dns_client *client,
                        const struct dns_asker *how, bool confirmed, const void *query, size_t size);
 
 /* --- dns_confirm.c: queries that wait for the store to be brought up to date --- */
+
 struct dns_confirmer *dns_confirmer_new(void); /* Returns NULL if memory runs out. */
 void dns_confirmer_free(struct dns_confirmer *confirmer);
 bool dns_confirm_is_needed(const struct dns_worker *worker);
@@ -262,6 +263,7 @@ void dns_confirm_drop(struct dns_worker *worker, const struct dns_conn *conn);
 void dns_server_wake(struct dns_server *server);
 
 /* --- dns_mirror.c: queries that wait for a mirror entry --- */
+
 struct dns_mirror_waiters *dns_mirror_waiters_new(void); /* Returns NULL if memory runs out. */
 void dns_mirror_waiters_free(struct dns_mirror_waiters *waiters);
 /* Parks the query that the resolver has just processed until its missing entry arrives. Returns
@@ -295,6 +297,7 @@ void dns_tcp_deliver(struct dns_worker *worker, struct dns_conn *conn, const uin
                      size_t size);
 
 /* --- dns_upstream.c: one query to one recursor, on a socket that c-ares manages --- */
+
 enum dns_upstream_kind {
     DNS_UPSTREAM_UDP, /* A truncated response is passed on to the client. */
     DNS_UPSTREAM_TCP,
@@ -356,6 +359,7 @@ uint64_t dns_upstream_deadline_ms(const struct dns_upstream *upstream);
 void dns_upstream_stop(struct dns_upstream *upstream);
 
 /* --- dns_forward.c: queries that wait for recursors --- */
+
 struct dns_forwarder *dns_forwarder_new(void); /* Returns NULL if memory runs out. */
 void dns_forwarder_free(struct dns_forwarder *forwarder);
 /* Marks the recursors that are this server itself. Call it after each change of the worker's

@@ -119,7 +119,11 @@ int catalog_node_get_by_id(struct store_txn *txn, struct slice id, struct catalo
  * digits. */
 static bool node_find_prefix(struct slice text, char out[UUID_TEXT_BYTES], size_t *size)
 {
-    enum { TEXT_BYTES_MIN = 2, DIGITS_MAX = 2 * UUID_BYTES, DASHES = 4 };
+    enum {
+        TEXT_BYTES_MIN = 2,
+        DIGITS_MAX = 2 * UUID_BYTES, /* Number of hex digits in a complete node ID. */
+        DASHES = 4
+    };
     char digits[DIGITS_MAX];
     size_t count = 0;
     size_t dashes = 0;

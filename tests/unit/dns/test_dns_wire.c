@@ -1,5 +1,5 @@
-/* The wire format: what a stranger sends is read within its bounds or refused, and what we write
- * can be read again. */
+/* Tests the DNS wire format. The parser must never read past the end of an untrusted message, and
+ * the writer must produce valid messages. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -23,7 +23,8 @@ enum { TEST_BYTES_MAX = 1024 };
 #define HEADER_WITH(answers, authorities, additionals)                                             \
     "\x12\x34\x01\x00\0\1\0" answers "\0" authorities "\0" additionals
 
-/* A copy of exactly the right size, so that a read past the end is seen by the sanitizer. */
+/* Parses a heap copy of exactly the message's size, so that a sanitizer detects any read past the
+ * end. */
 static enum dns_verdict parse(struct slice message, struct dns_query *query)
 {
     uint8_t *copy = malloc(message.size + 1);
@@ -120,7 +121,7 @@ static void edns_is_read_and_echoed(void **state)
         struct slice message;
         enum dns_verdict verdict;
         uint16_t size;
-        struct slice echo; /* the answer's OPT record, empty: none */
+        struct slice echo; /* the expected OPT record of the response; empty if there is none */
     } cases[] = {
         {"none", BYTES(HEADER_ONE "\1x\0" TYPE_A_IN), DNS_QUERY_GOOD, 0, BYTES("")},
         {"plain", BYTES(ONE_ADDITIONAL OPT("\x04\xd0", "\0\0")), DNS_QUERY_GOOD, 1232,
@@ -187,7 +188,7 @@ static void edns_is_read_and_echoed(void **state)
     }
 }
 
-/* Cut anywhere, the message is refused or read, but never read past its end. */
+/* A truncated message may be accepted or rejected, but the parser must never read past its end. */
 static void no_cut_reads_past_the_end(void **state)
 {
     static const struct slice whole =
@@ -226,7 +227,7 @@ static void texts_become_labels(void **state)
 {
     static const struct {
         const char *text;
-        struct slice labels; /* empty: no name */
+        struct slice labels; /* empty if the text is not a valid name */
     } cases[] = {
         {"a.b", BYTES("\1a\1b")},
         {"a.b.", BYTES("\1a\1b")},
@@ -258,7 +259,7 @@ static void texts_become_labels(void **state)
     assert_int_equal(dns_labels_from_text(slice_from(longest, 9), out, 8), 0);
 }
 
-/* RFC 2782: the target is not compressed, but later names may point to it. */
+/* RFC 2782 forbids compressing the target of an SRV record, but later names may point to it. */
 static void names_are_compressed_by_what_was_written(void **state)
 {
     struct dns_name domain = {.labels = (const uint8_t *)"\6consul", .size = 7};
@@ -279,7 +280,8 @@ static void names_are_compressed_by_what_was_written(void **state)
     assert_int_equal(writer.size, packed.size);
     assert_memory_equal(out, packed.data, packed.size);
 
-    /* Without compression, and counted only: the same sizes, written out. */
+    /* A writer without a buffer only counts bytes. Without compression, the full name replaces the
+     * two-byte pointer. */
     struct dns_writer plain = {.limit = SIZE_MAX / 2, .pass = 2};
 
     dns_writer_record(&plain, &srv);
@@ -335,7 +337,7 @@ static void metadata_become_txt_strings(void **state)
             fail_msg("%s, %s: %zu bytes", cases[i].key, cases[i].value, writer.size - head);
         }
     }
-    /* 302 characters take two strings. */
+    /* A text of 302 characters is split into two strings. */
     memset(value, 'v', sizeof(value));
     struct dns_writer writer = {.data = out, .limit = sizeof(out), .pass = 100};
     const struct dns_record record =

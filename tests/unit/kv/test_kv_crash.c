@@ -1,5 +1,5 @@
-/* What a store is worth after its process or its machine went down: a child process writes, is
- * killed, and the parent opens what it left. */
+/* Tests whether the store can be trusted after a process or machine crash. A child process writes
+ * to the store and is killed, and the parent then opens the files that it left. */
 
 #include <setjmp.h>
 #include <signal.h>
@@ -19,7 +19,8 @@
 
 enum { CRASH_KEYS = 16, CRASH_ROUNDS = 12 };
 
-/* Each transaction writes its number to all keys, long and short, and as the applied index. */
+/* Commits one transaction that writes `number` to all keys, short and long, and to the applied
+ * index. */
 static int write_round(struct store *store, uint64_t number)
 {
     struct store_txn txn;
@@ -47,7 +48,7 @@ static int write_round(struct store *store, uint64_t number)
     return rc;
 }
 
-/* Writes until it is killed, telling the number of each commit once it is done. */
+/* Writes until the process is killed, and reports the number of each completed commit to `out`. */
 static void child_write(const char *dir, int out, uint64_t number)
 {
     const struct store_options options = {
@@ -67,7 +68,8 @@ static void child_write(const char *dir, int out, uint64_t number)
     }
 }
 
-/* Lets a child write for a while and kills it; returns the last commit that it told of. */
+/* Lets a child process write for `life_us` and then kills it. Returns the number of the last commit
+ * that the child reported. */
 static uint64_t run_and_kill(const char *dir, uint64_t number, long life_us)
 {
     int fds[2];
@@ -82,7 +84,7 @@ static uint64_t run_and_kill(const char *dir, uint64_t number, long life_us)
         child_write(dir, fds[1], number);
     }
     close(fds[1]);
-    /* The first commit is waited for, so that there is something whatever the machine's speed. */
+    /* Wait for the first commit, so that there is data to check even on a slow machine. */
     assert_int_equal(read(fds[0], &told, sizeof(told)), sizeof(told));
     last = told;
     (void)usleep((useconds_t)life_us);
@@ -95,7 +97,7 @@ static uint64_t run_and_kill(const char *dir, uint64_t number, long life_us)
     return last;
 }
 
-/* Whatever index the store says was applied, all data must be of that very index. */
+/* Checks that all records were written at the store's applied index, and returns that index. */
 static uint64_t check_consistent(struct store *store)
 {
     struct store_txn txn;
@@ -120,7 +122,7 @@ static uint64_t check_consistent(struct store *store)
     return index;
 }
 
-/* The page cache outlives the process: nothing that was committed is lost. */
+/* The page cache outlives the process, so no committed data may be lost. */
 static void a_killed_process_loses_no_commit(void **state)
 {
     struct fixture fixture;
@@ -135,14 +137,14 @@ static void a_killed_process_loses_no_commit(void **state)
         fixture_open(&fixture, FIXTURE_BOOT, (size_t)64 << 20);
         assert_false(fixture.wiped);
         number = check_consistent(fixture.store);
-        /* The last commit may not have been told of, but no more than that one. */
+        /* The child may have been killed between its last commit and reporting it. */
         assert_true(number == told || number == told + 1);
         store_close(fixture.store);
     }
     fixture_remove_dir(&fixture);
 }
 
-/* After another boot the page cache is gone, and with it whatever was not synced, in any order. */
+/* A reboot empties the page cache, so any part of the unsynced data may be lost. */
 static void a_store_of_another_boot_is_wiped_unless_closed(void **state)
 {
     static const struct {
@@ -192,7 +194,8 @@ static void a_store_of_another_boot_is_wiped_unless_closed(void **state)
     }
 }
 
-/* Without a folder the store lives in memory, and has no file that a killed process leaves. */
+/* A store without a directory lives in memory. Its files are already unlinked, so a killed process
+ * leaves nothing behind. */
 static void a_store_in_memory_leaves_nothing(void **state)
 {
     struct store *store;
@@ -219,11 +222,11 @@ static void a_store_in_memory_leaves_nothing(void **state)
             files++;
         }
     }
-    assert_true(files >= 2); /* data and folder at least */
+    assert_true(files >= 2); /* at least the data file and its directory */
     store_close(store);
 }
 
-/* Clean means the state of that close: use it once more, and it is not clean any more. */
+/* A store counts as cleanly closed only until it is opened again. */
 static void opening_ends_being_clean(void **state)
 {
     struct fixture fixture;
@@ -238,7 +241,8 @@ static void opening_ends_being_clean(void **state)
     fixture_deinit(&fixture);
 }
 
-/* Writes until the file may not grow any more, as on a full disk, and dies. */
+/* Writes until it reaches the file size limit, which simulates a full disk. Then exits without
+ * closing the store. */
 static void child_fill(const char *dir)
 {
     const struct rlimit limit = {.rlim_cur = 1 << 20, .rlim_max = 1 << 20};
@@ -282,8 +286,8 @@ static void child_fill(const char *dir)
     _exit(0);
 }
 
-/* A commit that finds no space is refused as such, changes nothing, and leaves a store that reads
- * and that is worth keeping. */
+/* A commit that runs out of disk space must fail with STORE_EFULL and change nothing. The store
+ * must stay readable, and must not be wiped at the next start. */
 static void a_full_disk_loses_no_commit(void **state)
 {
     struct fixture fixture;
@@ -314,7 +318,8 @@ static void a_full_disk_loses_no_commit(void **state)
     fixture_deinit(&fixture);
 }
 
-/* A copy of a live store may be torn, though its mark names this very boot. */
+/* A copy of a running store may be inconsistent, even though its mark file names the current
+ * boot. */
 static void a_copied_file_is_not_trusted(void **state)
 {
     struct fixture fixture;
@@ -331,8 +336,8 @@ static void a_copied_file_is_not_trusted(void **state)
     fixture_deinit(&fixture);
 }
 
-/* A mark that is cut, empty or foreign is no word for the store; without data there is nothing to
- * wipe. */
+/* The store must be wiped if its mark file is empty, truncated or in an unknown format. A new store
+ * has no data, so it is not reported as wiped. */
 static void a_bad_mark_is_not_trusted(void **state)
 {
     static const char *const marks[] = {"", "proconsul-store 1 clea", "proconsul-store 2 clean\n",

@@ -1,5 +1,5 @@
-/* The rules of key-value entries, as stories recorded from Consul 1.8.7 (conformance, section kv),
- * and what holds for many keys at once. */
+/* Tests the rules for key-value entries, and operations on many keys at once. The expected results
+ * were recorded from Consul 1.8.7. The scenarios named below are in tests/conformance/http/kv. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -46,7 +46,7 @@ static void an_identical_write_changes_nothing(void **state)
         {"get a", "a=1 lock=0 create=1 modify=1 flags=7"},
         {"index", "1"},
         {"set a 1 8", "yes !a"},
-        {"cas 3 a 1", "yes !a"}, /* cas resets flags */
+        {"cas 3 a 1", "yes !a"}, /* cas resets the flags */
         {"cas 4 a 1", "yes"},
         {"get a", "a=1 lock=0 create=1 modify=4"},
         {"lock A a 1", "yes !a"},
@@ -75,7 +75,7 @@ static void cas_needs_the_very_index(void **state)
     STORY(lines);
 }
 
-/* kv-lock-index-counts, kv-release-sets-value */
+/* Conformance scenarios: kv-lock-index-counts, kv-release-sets-value. */
 static void lock_index_counts_grants_from_free(void **state)
 {
     static const struct story_line lines[] = {
@@ -86,7 +86,7 @@ static void lock_index_counts_grants_from_free(void **state)
         {"get l", "l=2 lock=1 create=1 modify=2"},
         {"held A", ""},
         {"lock B l 3", "yes !l"},
-        {"lock B l 4", "yes !l"}, /* the holder again */
+        {"lock B l 4", "yes !l"}, /* the holder acquires the lock again */
         {"get l", "l=4 lock=2 create=1 modify=4 session=B"},
         {"unlock B l - 8", "yes !l"},
         {"get l", "l= lock=2 create=1 modify=5 flags=8"},
@@ -110,7 +110,7 @@ static void a_held_lock_is_not_granted(void **state)
     STORY(lines);
 }
 
-/* kv-release-variants */
+/* Conformance scenario: kv-release-variants. */
 static void only_the_holder_unlocks(void **state)
 {
     static const struct story_line lines[] = {
@@ -127,7 +127,8 @@ static void only_the_holder_unlocks(void **state)
     STORY(lines);
 }
 
-/* kv-write-while-locked; that even the same value resets LockIndex was measured. */
+/* Conformance scenario: kv-write-while-locked. A separate test against Consul showed that even
+ * writing the same value resets LockIndex. */
 static void a_plain_write_keeps_the_lock_but_resets_lock_index(void **state)
 {
     static const struct story_line lines[] = {
@@ -151,7 +152,7 @@ static void a_plain_write_keeps_the_lock_but_resets_lock_index(void **state)
     STORY(lines);
 }
 
-/* kv-delete-while-locked, kv-recreate-after-delete */
+/* Conformance scenarios: kv-delete-while-locked, kv-recreate-after-delete. */
 static void a_deleted_lock_starts_anew(void **state)
 {
     static const struct story_line lines[] = {
@@ -174,7 +175,7 @@ static void clearing_a_lock_keeps_the_rest(void **state)
         {"clear l", "yes !l"},
         {"get l", "l=v lock=1 create=2 modify=3 flags=4"},
         {"held A", ""},
-        {"clear l", "yes"}, /* not locked: nothing changes */
+        {"clear l", "yes"}, /* the key is not locked, so nothing changes */
         {"get l", "l=v lock=1 create=2 modify=3 flags=4"},
     };
 
@@ -182,7 +183,7 @@ static void clearing_a_lock_keeps_the_rest(void **state)
     STORY(lines);
 }
 
-/* kv-delete, kv-delete-cas */
+/* Conformance scenarios: kv-delete, kv-delete-cas. */
 static void deletes_of_what_is_missing_change_nothing(void **state)
 {
     static const struct story_line lines[] = {
@@ -196,7 +197,7 @@ static void deletes_of_what_is_missing_change_nothing(void **state)
     STORY(lines);
 }
 
-/* kv-delete-recurse, kv-delete-plain-keeps-children */
+/* Conformance scenarios: kv-delete-recurse, kv-delete-plain-keeps-children. */
 static void a_prefix_is_bytes_not_elements(void **state)
 {
     static const struct story_line lines[] = {
@@ -218,7 +219,7 @@ static void a_prefix_is_bytes_not_elements(void **state)
     STORY(lines);
 }
 
-/* kv-recurse-index-after-delete */
+/* Conformance scenario: kv-recurse-index-after-delete. */
 static void deletions_are_remembered_until_reaped(void **state)
 {
     static const struct story_line lines[] = {
@@ -228,7 +229,7 @@ static void deletions_are_remembered_until_reaped(void **state)
         {"set q 1", "yes !q"},     {"tombstone p/", "3"},
         {"tombstone -", "3"},      {"delete-prefix p", "yes !p/a"},
         {"tombstone p", "5"},      {"set p/b 1", "yes !p/b"},
-        {"tombstone p/b", "3"}, /* though it is there again */
+        {"tombstone p/b", "3"}, /* the tombstone stays although the key exists again */
         {"reap 4", "yes"},         {"tombstone p/b", "0"},
         {"tombstone p", "5"},      {"reap 5", "yes"},
         {"tombstone p", "0"},      {"index", "6"},
@@ -238,7 +239,7 @@ static void deletions_are_remembered_until_reaped(void **state)
     STORY(lines);
 }
 
-/* --- many keys: more than one step of any loop, long ones among them --- */
+/* --- many keys, some of them long, so that batched loops need several batches --- */
 
 enum { MANY_KEYS = 700 };
 
@@ -335,7 +336,7 @@ static void reaping_many_tombstones_leaves_later_ones(void **state)
     story_end(&story);
 }
 
-/* Bytes on disk are checked, not believed. */
+/* Records read from disk must be validated before they are used. */
 static void a_damaged_record_is_an_error(void **state)
 {
     static const struct slice records[] = {
@@ -343,7 +344,7 @@ static void a_damaged_record_is_an_error(void **state)
         {"short", 5},
         {"\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0"
          "\0\0\0\0",
-         48}, /* CreateIndex 0 */
+         48}, /* CreateIndex is 0 */
     };
 
     (void)state;
@@ -367,7 +368,7 @@ static void a_damaged_record_is_an_error(void **state)
     }
 }
 
-/* A full store refuses what grows, and releases and deletes all the same. */
+/* A full store rejects writes that need more space, but still releases locks and deletes keys. */
 static void a_full_store_releases_and_deletes(void **state)
 {
     static char value[3000];
@@ -381,7 +382,7 @@ static void a_full_store_releases_and_deletes(void **state)
     fixture_make_dir(&story.fixture);
     fixture_open(&story.fixture, FIXTURE_BOOT, (size_t)1 << 20);
     memset(session.bytes, 'S', sizeof(session.bytes));
-    /* Ever smaller ones, until not even a few bytes more would do. */
+    /* Write ever smaller values, until not even a few more bytes fit. */
     for (size_t size = sizeof(value); size > 0; size /= 4) {
         do {
             char key[32];

@@ -1,4 +1,5 @@
-/* Listings in steps: what a step leaves, the next one takes up. */
+/* Tests listing keys in several steps. Each step must resume exactly where the previous one
+ * stopped. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -13,8 +14,9 @@
 
 enum { ENTRIES = KV_LIST_COUNT_MAX + 10, KEY_BYTES = 600 };
 
-/* Writes d/00000/..., d/00001/..., then e, each at the next index, and deletes the first one.
- * Returns the index of the deletion. The keys are longer than those that LMDB takes. */
+/* Writes the keys d/00000/..., d/00001/... and so on, followed by e, each at the next index. Then
+ * deletes the first key and returns the index of that deletion. The d/ keys exceed LMDB's key size
+ * limit. */
 static uint64_t write_entries(struct store_txn *txn)
 {
     char key[KEY_BYTES + 1];
@@ -31,7 +33,8 @@ static uint64_t write_entries(struct store_txn *txn)
     return index;
 }
 
-/* Lists what is below `prefix`, the names into `names`, each with a space behind it. */
+/* Lists the keys under `prefix`, with "/" as the separator. Appends each name and a space to
+ * `names`, and reports the number of entries, the number of steps and the index of the listing. */
 static void list_all(struct store_txn *txn, const char *prefix, struct buffer *names,
                      size_t *entries, size_t *steps, uint64_t *index)
 {
@@ -73,8 +76,8 @@ static void steps_miss_and_repeat_nothing(void **state)
     static const struct {
         const char *prefix;
         size_t entries, steps;
-        const char *names; /* NULL: too many to compare */
-        int before;        /* how far the index is below that of the deletion */
+        const char *names; /* NULL if there are too many names to compare */
+        int before;        /* index of the deletion minus the expected index */
     } lists[] = {
         {"", ENTRIES, 2, "d/ e ", 0},
         {"d", ENTRIES - 1, 2, "d/ ", 0},

@@ -1,5 +1,5 @@
-/* The store: that its tables behave as sorted arrays whatever the keys' lengths, that a full one
- * can be emptied, and what its transactions promise. */
+/* Tests the store. Its tables must behave like sorted arrays for keys of any length, its
+ * transactions must be atomic and isolated, and it must allow deletions when it is full. */
 
 #include <pthread.h>
 #include <setjmp.h>
@@ -13,7 +13,7 @@
 
 #include "tests/unit/support/kv_fixture.h"
 
-/* --- the obvious slow store: a sorted array --- */
+/* --- the reference model: a sorted array --- */
 
 enum { MODEL_RECORDS_MAX = 4096, MODEL_KEY_BYTES_MAX = 2400 };
 
@@ -33,7 +33,7 @@ static struct slice model_key(const struct model_record *record)
     return slice_from(record->key, record->key_size);
 }
 
-/* Position of the first record at or after the key. */
+/* Returns the position of the first record whose key is not less than `key`. */
 static size_t model_position(const struct model *model, struct slice key)
 {
     size_t at = 0;
@@ -87,8 +87,9 @@ static void model_free(struct model *model)
     free(model);
 }
 
-/* A key around the boundaries at which it is cut, sharing long prefixes with others, and differing
- * by low and high bytes, which a wrong order would show. */
+/* Returns a random key whose length is near a boundary at which the store splits long keys. The
+ * keys share long prefixes and differ in very low and very high bytes, which exposes errors in the
+ * sort order. */
 static struct slice draw_key(uint64_t *seed, char out[MODEL_KEY_BYTES_MAX])
 {
     static const size_t sizes[] = {0,   1,   2,   10,  478, 479, 480,  481,  482, 500,
@@ -209,7 +210,7 @@ static void tables_are_sorted_arrays(void **state)
     }
 }
 
-/* Whatever the way there, long keys leave nothing behind when they go. */
+/* Deleting long keys must free all their pages, in whatever order they were written and deleted. */
 static void an_emptied_table_has_no_pages_left(void **state)
 {
     struct fixture fixture;
@@ -328,11 +329,12 @@ static void a_reader_sees_one_state_until_renewed(void **state)
     check_ok(store_get(&reader, STORE_KV, text("a"), &value));
     assert_true(slice_equal(value, text("2")));
     store_read_end(&reader);
-    store_read_end(&reader); /* Once more does no harm. */
+    store_read_end(&reader); /* Ending it twice is harmless. */
     fixture_deinit(&fixture);
 }
 
-/* Cursors are kept between scans; more at once than are kept must work, too. */
+/* A transaction caches cursors for reuse. Nested scans that need more cursors than are cached must
+ * also work. */
 static void scans_nest_and_survive_renewal(void **state)
 {
     struct fixture fixture;
@@ -450,7 +452,8 @@ static void equal_states_have_equal_checksums(void **state)
     fixture_init(&b);
     assert_true(checksum(&a) == checksum(&b));
 
-    /* The same records on other ways: other order, more folders made meanwhile, other applied. */
+    /* Give both stores the same records by different routes. The second store gets them in reverse
+     * order, along with temporary long keys and different applied indexes. */
     for (int i = 0; i < 40; i++) {
         struct fixture *fixture = i < 20 ? &a : &b;
         memset(key, 'x', sizeof(key));
@@ -475,7 +478,8 @@ static void equal_states_have_equal_checksums(void **state)
     fixture_deinit(&b);
 }
 
-/* A byte that moves between key, value and table shows. */
+/* The checksum must change if a byte moves between key and value, or a record moves to another
+ * table. */
 static void different_states_have_different_checksums(void **state)
 {
     static const struct {
@@ -561,7 +565,8 @@ static void a_full_store_reads_and_can_be_emptied(void **state)
         assert_true(usage.used_bytes <= usage.limit_bytes);
         assert_true(usage.used_bytes > usage.limit_bytes / 2);
 
-        /* What does not grow goes through, and so does the bookkeeping of a deletion. */
+        /* A write that needs no extra space succeeds. So do deletions, along with their tombstones
+         * and index updates. */
         check_ok(full_put(&fixture, 0, FULL_VALUE_BYTES));
         check_rc(full_put(&fixture, 0, 8 * FULL_VALUE_BYTES), STORE_EFULL);
         while (count > 0) {
@@ -580,7 +585,8 @@ static void a_full_store_reads_and_can_be_emptied(void **state)
     fixture_deinit(&fixture);
 }
 
-/* An operator lowers the limit below what is there: it reads, refuses, and can be emptied. */
+/* An operator lowers the size limit below the current size. The store must still serve reads,
+ * reject new data and allow deletions. */
 static void a_lowered_limit_refuses_and_can_be_emptied(void **state)
 {
     enum { COUNT = 4000 };
@@ -614,9 +620,8 @@ static void a_lowered_limit_refuses_and_can_be_emptied(void **state)
     fixture_deinit(&fixture);
 }
 
-/* Without its bookkeeping nothing could be deleted, and no session ended. */
-/* LMDB maps its table of readers. A reader that touched a page of it without a block on a full disk
- * would end the process with SIGBUS. */
+/* LMDB maps its reader table into memory, so the file must be fully allocated. On a full disk,
+ * touching an unallocated page would kill the process with SIGBUS. */
 static void the_table_of_readers_has_its_blocks(void **state)
 {
     struct fixture fixture;
@@ -632,6 +637,8 @@ static void the_table_of_readers_has_its_blocks(void **state)
     fixture_deinit(&fixture);
 }
 
+/* A full store must still accept writes to its bookkeeping tables. Otherwise no key could be
+ * deleted and no session could end. */
 static void a_full_store_takes_bookkeeping_only(void **state)
 {
     struct fixture fixture;
@@ -658,7 +665,7 @@ static void a_full_store_takes_bookkeeping_only(void **state)
     fixture_deinit(&fixture);
 }
 
-/* A transaction that failed half-way cannot be committed by mistake. */
+/* After an operation has failed, the transaction must refuse to commit. */
 static void a_failed_transaction_does_not_commit(void **state)
 {
     struct fixture fixture;
@@ -691,8 +698,8 @@ struct threads {
     atomic_int bad;
 };
 
-/* Every commit writes one number to all keys and to the applied index: a reader must never see two.
- */
+/* Reader thread. Each commit writes the same number to all keys and to the applied index, so a read
+ * transaction must never see two different numbers. */
 static void *threads_read(void *argument)
 {
     struct threads *threads = argument;
@@ -793,7 +800,8 @@ static void a_store_in_use_is_refused(void **state)
     fixture_deinit(&fixture);
 }
 
-/* A data file that is no database: the log rebuilds what it was. */
+/* A data file that is not an LMDB database is wiped. The server then rebuilds the state from the
+ * Raft log. */
 static void a_file_that_is_no_database_is_wiped(void **state)
 {
     struct fixture fixture;
@@ -802,7 +810,8 @@ static void a_file_that_is_no_database_is_wiped(void **state)
     (void)state;
     fixture_init(&fixture);
     put_text(&fixture, "a", "1");
-    store_close(fixture.store); /* Clean: the mark says that it may be trusted. */
+    /* After a clean close, the mark file declares the data trustworthy. */
+    store_close(fixture.store);
     (void)snprintf(path, sizeof(path), "%s/data.mdb", fixture.dir);
     FILE *file = fopen(path, "r+");
     assert_non_null(file);
@@ -816,7 +825,8 @@ static void a_file_that_is_no_database_is_wiped(void **state)
     fixture_deinit(&fixture);
 }
 
-/* A transaction of many operations is undone as a whole while its neighbours in the batch stay. */
+/* Savepoints let a multi-operation command be rolled back as a whole, without affecting the other
+ * commands in its batch. */
 static void a_savepoint_is_undone_or_kept_as_a_whole(void **state)
 {
     struct fixture fixture;

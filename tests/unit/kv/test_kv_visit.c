@@ -1,5 +1,5 @@
-/* Visits of a table that is written to meanwhile: every record comes once, in order, whatever the
- * visitor does to those that it has seen. */
+/* Tests store_visit with a visitor that modifies the table. Each record must be visited once and in
+ * order, whatever the visitor does to records that it has already seen. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -11,12 +11,13 @@
 
 #include "tests/unit/support/kv_fixture.h"
 
-/* More than two of the steps in which a visit copies, and some keys too long for one of LMDB's. */
+/* store_visit copies records in batches, and RECORD_COUNT needs more than two of them. Some of the
+ * keys exceed LMDB's key size limit. */
 enum { RECORD_COUNT = 600, LONG_KEY_BYTES = 1200, FAILURE = -4711 };
 
 struct visit {
     unsigned seen;
-    unsigned fail_at; /* 0: never */
+    unsigned fail_at; /* fail at this record, counting from 1; 0 means never */
 };
 
 static void key_of(struct buffer *key, unsigned number)
@@ -28,7 +29,7 @@ static void key_of(struct buffer *key, unsigned number)
     }
 }
 
-/* Deletes every second record, writes every fifth of the others again. */
+/* Checks each record, then deletes every second one and overwrites every fifth of the rest. */
 static int write_behind(struct store_txn *txn, struct slice key, struct slice value, void *context)
 {
     struct visit *visit = context;

@@ -1,5 +1,5 @@
-/* The watch table: that a commit wakes exactly those that it touches, each once, whatever the
- * callbacks do meanwhile. */
+/* Tests the watch table. A commit must wake exactly the watches that it affects, once each, even if
+ * the callbacks add or remove watches. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -12,9 +12,9 @@
 #include "kv/watch.h"
 #include "tests/unit/support/kv_fixture.h"
 
-/* A waiter that remembers what it waits for, and what it shall do when woken. */
+/* A watch, together with the key that it waits for and the actions to take when it is woken. */
 struct waiter {
-    struct watch watch; /* must come first */
+    struct watch watch; /* must be the first member, because waiter_on_wake casts it */
     struct watch_table *table;
     enum store_topic topic;
     bool prefix;
@@ -22,7 +22,7 @@ struct waiter {
     size_t key_size;
     int woken;
     bool add_again;
-    struct waiter *remove; /* another one, or NULL */
+    struct waiter *remove; /* waiter to remove when this one is woken, or NULL */
 };
 
 static void waiter_add(struct waiter *waiter)
@@ -37,7 +37,7 @@ static void waiter_on_wake(struct watch *watch)
 {
     struct waiter *waiter = (struct waiter *)watch;
 
-    assert_null(watch->slot); /* Removed before it is called. */
+    assert_null(watch->slot); /* The watch is removed before its callback runs. */
     waiter->woken++;
     if (waiter->remove != NULL) {
         watch_remove(waiter->table, &waiter->remove->watch);
@@ -68,7 +68,7 @@ static bool waiter_touched(const struct waiter *waiter, enum store_topic topic, 
            (waiter->prefix ? slice_starts_with(key, own) : slice_equal(key, own));
 }
 
-/* A transaction of which only the notes matter; needs no store below. */
+/* Returns a transaction that is not backed by a store and only records changes. */
 static struct store_txn notes_begin(void)
 {
     return (struct store_txn){.write = true, .note_last_offset = SIZE_MAX};
@@ -116,7 +116,7 @@ static void a_change_wakes_its_key_and_prefixes(void **state)
             fail_msg("%s: woken %d times", cases[i].name, waiter.woken);
         }
         watch_remove(table, &waiter.watch);
-        watch_remove(table, &waiter.watch); /* Once more does no harm. */
+        watch_remove(table, &waiter.watch); /* Removing it twice is harmless. */
         assert_int_equal(watch_table_count(table), 0);
         watch_table_free(table);
     }
@@ -164,8 +164,8 @@ static void many_changes_wake_a_waiter_once(void **state)
     watch_table_free(table);
 }
 
-/* A callback ends its own request, and with it others: those of its own slot, of the next one, that
- * are about to be called or are not. */
+/* A callback may remove any watch: itself, another watch on the same key, a watch on a key that is
+ * woken next, or a watch that the commit does not affect. */
 static void a_callback_may_remove_anybody(void **state)
 {
     (void)state;
@@ -220,11 +220,12 @@ static void waking_all_wakes_all(void **state)
     free(waiters);
 }
 
-/* --- against a plain list --- */
+/* --- comparison with a plain list --- */
 
 enum { RANDOM_WAITERS = 120, RANDOM_STEPS = 6000 };
 
-/* Short keys of few letters, zero bytes among them: many prefixes of one another. */
+/* Returns a short random key made of 'a', 'b' and zero bytes, so that many keys are prefixes of
+ * others. */
 static struct slice draw_key(uint64_t *seed, char out[16])
 {
     const size_t size = fixture_random(seed) % 6;
@@ -296,11 +297,11 @@ static void the_table_wakes_as_a_plain_list_would(void **state)
     for (int i = 0; i < RANDOM_WAITERS; i++) {
         watch_remove(table, &waiters[i].watch);
     }
-    watch_table_free(table); /* Asserts that no slot is left. */
+    watch_table_free(table); /* This asserts that no slot is left. */
 }
 
-/* Ten thousand on one key, and ten thousand on keys of their own: a change of another key costs
- * nothing for each of them, and leaving in any order is cheap. */
+/* Adds 10,000 watches on one key and 10,000 on separate keys. The cost of changing an unrelated key
+ * must not depend on their number, and removing them in any order must be cheap. */
 static void ten_thousand_wait_cheaply(void **state)
 {
     enum { COUNT = 10000 };

@@ -1,4 +1,5 @@
-/* The bytes of a configuration: what is written is read, anything else is refused. */
+/* Tests the encoding of a Raft configuration. An encoded configuration must decode to the original,
+ * and malformed input must be rejected. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -46,7 +47,8 @@ static void test_what_is_written_is_read(void **state)
                      8 + RAFT_SERVERS_MAX * (16 + RAFT_SERVER_INFO_BYTES_MAX));
 }
 
-/* On the heap at its exact size, so that a sanitizer sees a read beyond the end. */
+/* Decodes a heap copy of exactly `size` bytes, so that a sanitizer detects any read past the
+ * end. */
 static int decode_copy(const uint8_t *bytes, size_t size, struct raft_configuration *out)
 {
     uint8_t *copy = malloc(size == 0 ? 1 : size);
@@ -73,7 +75,8 @@ static void test_every_cut_is_refused(void **state)
     assert_int_equal(raft_configuration_decode(NULL, 0, &decoded), RAFT_EINVAL);
 }
 
-/* Equal configurations have equal bytes, so whatever is accepted is written the same way again. */
+/* Each configuration has exactly one encoding, so any accepted input must encode to the same bytes
+ * again. */
 static void test_every_flipped_bit_is_refused_or_has_a_meaning(void **state)
 {
     const struct raft_configuration configuration = sample(3, 5);
@@ -124,7 +127,7 @@ static void test_impossible_sets_are_refused(void **state)
     assert_int_equal(decode_copy(swapped, size, &decoded), RAFT_EINVAL);
     memcpy(swapped + 24, bytes + 24, 16);
     assert_int_equal(decode_copy(swapped, size, &decoded), RAFT_EINVAL);
-    bytes[16] = 0; /* The only voter loses its vote. */
+    bytes[16] = 0; /* Turn the only voter into a non-voter. */
     assert_int_equal(decode_copy(bytes, size, &decoded), RAFT_EINVAL);
 }
 

@@ -1,5 +1,6 @@
-/* Sessions and their locks, as stories recorded from Consul 1.8.7 (conformance, section session),
- * with a clock of our own: lock-delay, invalidation, checks. */
+/* Tests sessions and their locks with a simulated clock: lock-delay, invalidation and health
+ * checks. The expected results were recorded from Consul 1.8.7. The scenarios named below are in
+ * tests/conformance/http. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -14,7 +15,7 @@
 
 #define STORY(lines) run_story(lines, sizeof(lines) / sizeof((lines)[0]))
 
-/* --- a catalog that is just names: nodes in STORE_NODE, "node check" in STORE_CHECK --- */
+/* --- a fake catalog, keyed by node name in STORE_NODE and by "node check" in STORE_CHECK --- */
 
 static void fake_key(struct buffer *out, struct slice node, struct slice check_id)
 {
@@ -65,9 +66,9 @@ static void fake_put(struct story *story, enum store_table table, struct slice n
     buffer_deinit(&key);
 }
 
-/* --- the commands --- */
+/* --- story commands --- */
 
-/* "term:milliseconds" */
+/* Parses a word of the form "term:milliseconds". */
 static struct session_stamp story_stamp(const struct story *story, size_t word)
 {
     char *end;
@@ -79,7 +80,8 @@ static struct session_stamp story_stamp(const struct story *story, size_t word)
     return stamp;
 }
 
-/* A list "a,b"; "-" is empty, "null" is null. In pairs each gets an empty second. */
+/* Parses a word as a comma-separated list. "-" is the empty list and "null" is the null list. If
+ * `pairs` is set, an empty string is added after each item. */
 static struct strings story_strings(const struct story *story, size_t word, bool pairs,
                                     struct buffer *packed)
 {
@@ -102,7 +104,7 @@ static struct strings story_strings(const struct story *story, size_t word, bool
     return strings_from_packed(buffer_slice(packed), count);
 }
 
-/* create SESSION NODE release|delete LOCK-DELAY-NS [NODE-CHECKS SERVICE-CHECKS CHECKS] */
+/* Runs "create SESSION NODE release|delete LOCK-DELAY-NS [NODE-CHECKS SERVICE-CHECKS CHECKS]". */
 static void story_create(struct story *story)
 {
     struct buffer lists[3] = {{0}};
@@ -130,7 +132,7 @@ static void story_create(struct story *story)
     }
 }
 
-/* acquire SESSION KEY VALUE STAMP */
+/* Runs "acquire SESSION KEY VALUE STAMP". */
 static void story_acquire(struct story *story)
 {
     const struct uuid id = story_uuid(story, 1);
@@ -163,8 +165,9 @@ static void story_ended(struct story *story, struct buffer *ended)
     buffer_deinit(ended);
 }
 
-/* node NAME, check NODE ID STATUS, destroy SESSION STAMP, check-ended NODE CHECK STAMP, node-ended
- * NODE STAMP, restart STAMP, reap-delays STAMP; and those of entries. */
+/* Runs create, acquire, a write command of kv_story.h, or one of these: node NAME, check NODE ID
+ * STATUS, destroy SESSION STAMP, check-ended NODE CHECK STAMP, node-ended NODE STAMP, restart
+ * STAMP, reap-delays STAMP. */
 static bool story_write(struct story *story)
 {
     const char *verb = story->words[0];
@@ -218,7 +221,8 @@ static void story_sessions(struct story *story)
     session_scan_end(&scan);
 }
 
-/* sessions [NODE], session-index, delays (how many are kept); and those of entries. */
+/* Runs a read command of kv_story.h, or one of these: sessions [NODE], session-index, delays
+ * (prints the number of stored lock-delays). */
 static bool story_read(struct story *story)
 {
     const char *verb = story->words[0];
@@ -249,10 +253,11 @@ static void run_story(const struct story_line *lines, size_t count)
     story_end(&story);
 }
 
-/* --- creating --- */
+/* --- creating sessions --- */
 
-/* session-checks-missing, -critical, -legacy, session-service-checks; that case does not matter and
- * the order of complaints were measured. */
+/* Conformance scenarios: session-checks-missing, session-checks-critical, session-checks-legacy,
+ * session-service-checks. Separate tests against Consul showed that names are case-insensitive, and
+ * which error is reported first. */
 static void a_session_needs_its_node_and_checks(void **state)
 {
     static const struct story_line lines[] = {
@@ -337,7 +342,7 @@ static void a_session_comes_back_as_it_was_made(void **state)
     story_end(&story);
 }
 
-/* Also what a command may carry: nothing that is cut or odd is a session. */
+/* The same encoding is used in Raft commands, so truncated or invalid input must be rejected. */
 static void bytes_that_are_no_session_are_refused(void **state)
 {
     struct buffer list = {0};
@@ -361,10 +366,10 @@ static void bytes_that_are_no_session_are_refused(void **state)
     assert_false(session_decode(buffer_slice(&bytes), &session));
 
     const struct session odd[] = {
-        {.node = text("n")}, /* no id */
+        {.node = text("n")}, /* no ID */
         {.id = session.id, .behavior = (enum session_behavior)2},
         {.id = session.id,
-         .service_checks = strings_from_packed(slice_from(list.data, 6), 1)}, /* half a pair */
+         .service_checks = strings_from_packed(slice_from(list.data, 6), 1)}, /* incomplete pair */
     };
     for (size_t i = 0; i < sizeof(odd) / sizeof(odd[0]); i++) {
         buffer_clear(&bytes);
@@ -377,9 +382,10 @@ static void bytes_that_are_no_session_are_refused(void **state)
     buffer_deinit(&list);
 }
 
-/* --- ending --- */
+/* --- ending sessions --- */
 
-/* session-destroy-releases, session-destroy-deletes, kv-two-locks-one-session */
+/* Conformance scenarios: session-destroy-releases, session-destroy-deletes,
+ * kv-two-locks-one-session. */
 static void the_end_releases_or_deletes_all_at_one_index(void **state)
 {
     static const struct story_line lines[] = {
@@ -391,7 +397,7 @@ static void the_end_releases_or_deletes_all_at_one_index(void **state)
         {"acquire B l3 3 1:0", "yes !l3"},
         {"acquire B l4 4 1:0", "yes !l4"},
         {"set other x", "yes !other"},
-        {"unlock B l4 4", "yes !l4"}, /* given up before: not its any more */
+        {"unlock B l4 4", "yes !l4"}, /* released, so destroying B must not delete it */
         {"destroy A 1:0", " !l1 !l2 !sessions"},
         {"get l1", "l1=1 lock=1 create=4 modify=10"},
         {"get l2", "l2=2 lock=1 create=5 modify=10"},
@@ -402,7 +408,7 @@ static void the_end_releases_or_deletes_all_at_one_index(void **state)
         {"get other", "other=x lock=0 create=8 modify=8"},
         {"sessions", ""},
         {"session-index", "11"},
-        {"destroy A 1:0", ""}, /* gone already */
+        {"destroy A 1:0", ""}, /* already destroyed */
         {"session-index", "11"},
     };
 
@@ -410,7 +416,7 @@ static void the_end_releases_or_deletes_all_at_one_index(void **state)
     STORY(lines);
 }
 
-/* session-invalidate-*, session-other-check-critical */
+/* Conformance scenarios: session-invalidate-*, session-other-check-critical. */
 static void a_check_ends_the_sessions_that_name_it(void **state)
 {
     static const struct story_line lines[] = {
@@ -423,7 +429,7 @@ static void a_check_ends_the_sessions_that_name_it(void **state)
         {"create B n release 0 - c1 null", "yes !sessions"},
         {"create C n release 0 c2 null c1", "yes !sessions"},
         {"create D n release 0 c2 null null", "yes !sessions"},
-        {"create E n release 0 - null null", "yes !sessions"}, /* Patroni's: on its TTL alone */
+        {"create E n release 0 - null null", "yes !sessions"}, /* no checks, as in Patroni */
         {"create F m release 0 c1 null null", "yes !sessions"},
         {"acquire C l v 1:0", "yes !l"},
         {"check-ended n nothing 1:0", "ended"},
@@ -441,7 +447,8 @@ static void a_check_ends_the_sessions_that_name_it(void **state)
 
 /* --- lock-delay --- */
 
-/* session-lock-delay, -delete, session-no-lock-delay-on-release, session-ttl-lock-delay */
+/* Conformance scenarios: session-lock-delay, session-lock-delay-delete,
+ * session-no-lock-delay-on-release, session-ttl-lock-delay. */
 static void a_lock_stays_free_for_its_delay(void **state)
 {
     static const struct story_line lines[] = {
@@ -457,23 +464,24 @@ static void a_lock_stays_free_for_its_delay(void **state)
         {"destroy B 1:5000", " !d !sessions"},
         {"acquire C l 2 1:5000", "delayed"},
         {"acquire C l 2 1:6999", "delayed"},
-        {"acquire Z l 2 1:6999", "delayed"}, /* before the session is looked at */
+        {"acquire Z l 2 1:6999", "delayed"}, /* the delay is checked before the session */
         {"acquire C given-up 2 1:5000", "yes !given-up"},
-        {"set l plain", "yes !l"}, /* advisory */
+        {"set l plain", "yes !l"}, /* lock-delay does not block plain writes */
         {"acquire C d 2 1:6999", "delayed"},
         {"get d", "none"},
         {"acquire Z l 2 1:7000", "invalid session \"5a5a5a5a-5a5a-5a5a-5a5a-5a5a5a5a5a5a\""},
         {"acquire C l 2 1:7000", "yes !l"},
         {"acquire C d 2 1:7000", "yes !d"},
         {"get d", "d=2 lock=1 create=19 modify=19 session=C"},
-        {"destroy C 1:8000", " !d !given-up !l !sessions"}, /* without a delay of its own */
+        {"destroy C 1:8000", " !d !given-up !l !sessions"}, /* C has no lock-delay */
     };
 
     (void)state;
     STORY(lines);
 }
 
-/* The delay's length: rounded up to a millisecond, cut at a minute, none if negative. */
+/* The lock-delay is rounded up to a whole millisecond and capped at one minute. A negative value
+ * means no delay. */
 static void the_delay_is_rounded_up_and_cut(void **state)
 {
     static const struct {
@@ -525,7 +533,8 @@ static void the_delay_is_rounded_up_and_cut(void **state)
     }
 }
 
-/* A new leader's clock says nothing about the old one's: it starts all delays in full. */
+/* The clocks of two leaders cannot be compared, so a new leader restarts every lock-delay at its
+ * full length. */
 static void a_new_leader_starts_delays_in_full(void **state)
 {
     static const struct story_line lines[] = {
@@ -534,7 +543,7 @@ static void a_new_leader_starts_delays_in_full(void **state)
         {"create C n release 0", "yes !sessions"},
         {"acquire A l 1 1:0", "yes !l"},
         {"destroy A 1:1000000", " !l !sessions"},
-        {"acquire C l 2 2:9000000", "delayed"}, /* not restarted yet: runs, whatever the clock */
+        {"acquire C l 2 2:9000000", "delayed"}, /* still in force, whatever the new clock says */
         {"restart 2:500", ""},
         {"acquire C l 2 2:2499", "delayed"},
         {"acquire C l 2 2:2500", "yes !l"},
@@ -549,7 +558,7 @@ static void a_new_leader_starts_delays_in_full(void **state)
     STORY(lines);
 }
 
-/* More locks than one step of any loop takes. */
+/* The session holds so many locks that every batched loop needs several batches. */
 static void many_locks_end_at_once(void **state)
 {
     enum { COUNT = 600 };
@@ -587,7 +596,7 @@ static void many_locks_end_at_once(void **state)
     assert_int_equal(count, COUNT);
     check_ok(session_lock_delay_reap(&story.txn, (struct session_stamp){.term = 2, .now_ms = 20}));
     check_ok(store_table_count(&story.txn, STORE_LOCK_DELAY, &count));
-    assert_int_equal(count, COUNT); /* all of them were restarted */
+    assert_int_equal(count, COUNT); /* All delays were restarted, so none has expired. */
     check_ok(session_lock_delay_reap(&story.txn, (struct session_stamp){.term = 2, .now_ms = 21}));
     check_ok(store_table_count(&story.txn, STORE_LOCK_DELAY, &count));
     assert_int_equal(count, 0);
@@ -596,10 +605,11 @@ static void many_locks_end_at_once(void **state)
     story_end(&story);
 }
 
-/* --- exclusion, by chance --- */
+/* --- randomized test of mutual exclusion --- */
 
-/* Random commands of four sessions on three keys: the record of who holds what never disagrees with
- * the entries, no lock has two holders, and none is granted during its delay. */
+/* Runs random commands for four sessions on three keys. The index of held locks must always agree
+ * with the entries, no lock may have two holders, and no lock may be granted during its
+ * lock-delay. */
 static void locks_and_holdings_always_agree(void **state)
 {
     enum { STEPS = 3000, SESSIONS = 4, KEYS = 3, DELAY_MS = 50 };
@@ -666,7 +676,8 @@ static void locks_and_holdings_always_agree(void **state)
             if (kv_get(&story.txn, text(keys[i]), &entry) == STORE_OK &&
                 !uuid_is_zero(&entry.session)) {
                 held++;
-                check_ok(session_get(&story.txn, &entry.session, &session)); /* alive */
+                /* The holder must exist. */
+                check_ok(session_get(&story.txn, &entry.session, &session));
             }
         }
         check_ok(store_table_count(&story.txn, STORE_SESSION_KEY, &holdings));
@@ -683,7 +694,7 @@ static void test_session_ids_are_judged_as_the_index_judges_them(void **state)
         const char *id, *error;
     } cases[] = {
         {"00000000-aaaa-bbbb-cccc-000000000001", NULL},
-        {"000000000aaaaabbbb1cccc1000000000001", NULL}, /* passes; no session has it */
+        {"000000000aaaaabbbb1cccc1000000000001", NULL}, /* accepted, but matches no session */
         {"short", "UUID must be 36 characters"},
         {"", "UUID must be 36 characters"},
         {"00000000-aaaa-bbbb-cc-c-000000000001", "UUID should have maximum of 4 \"-\"; got 5"},

@@ -1,4 +1,4 @@
-/* The leader's TTL timers, against a plain list. */
+/* Tests the leader's session TTL timers, including a comparison with a plain list. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -44,7 +44,8 @@ static void a_session_is_due_at_twice_its_ttl(void **state)
     assert_int_equal(session_timers_reset(timers, &b, 5000, 500), 0);
     assert_int_equal(session_timers_next_ms(timers), 10500);
     assert_false(session_timers_expire(timers, 10499, &id));
-    assert_int_equal(session_timers_reset(timers, &b, 5000, 10499), 0); /* renewed in time */
+    /* B is renewed just in time. */
+    assert_int_equal(session_timers_reset(timers, &b, 5000, 10499), 0);
     assert_false(session_timers_expire(timers, 20498, &id));
     assert_true(session_timers_expire(timers, 20499, &id));
     assert_true(uuid_equal(&id, &b));
@@ -117,7 +118,8 @@ static void clearing_forgets_all(void **state)
 
 enum { MODEL_SESSIONS = 300, MODEL_STEPS = 30000 };
 
-/* 0: not running. */
+/* Returns the earliest deadline in the model. A deadline of 0 means that the timer is not
+ * running. */
 static uint64_t model_next_ms(const uint64_t due_ms[MODEL_SESSIONS])
 {
     uint64_t next_ms = UINT64_MAX;

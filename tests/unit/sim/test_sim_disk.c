@@ -1,4 +1,5 @@
-/* The simulator's disk: what a crash may take and what it may not, over many seeds. */
+/* Tests the simulator's disk. Runs many seeds to check which data a crash may lose and which data
+ * it must keep. */
 
 #include <errno.h>
 #include <setjmp.h>
@@ -12,7 +13,7 @@
 
 enum { SEEDS = 300, BYTES = 64 };
 
-/* --- what the disk needs of the simulator --- */
+/* --- stand-ins for the simulator functions that the disk calls --- */
 
 void sim_require(const struct sim *sim, bool holds, const char *format, ...)
 {
@@ -55,7 +56,7 @@ void *sim_grow(void *array, size_t *capacity, size_t needed, size_t item_bytes)
     return array;
 }
 
-/* --- a disk --- */
+/* --- helpers --- */
 
 static struct sim *sim;
 static const struct wal_files *disk;
@@ -111,7 +112,8 @@ static void crash(int file, bool machine)
     sim_disk_crash(sim, 0, &sim->full->files[0], machine);
 }
 
-/* How many bytes at `offset` are the letter; SIZE_MAX: there is no such file. */
+/* Returns how many of the BYTES bytes at `offset` equal `letter`, or SIZE_MAX if the file does not
+ * exist. */
 static size_t count(const char *name, uint64_t offset, char letter)
 {
     const int file = disk->open(disk->context, 0, name, WAL_FILE_READ);
@@ -131,7 +133,7 @@ static size_t count(const char *name, uint64_t offset, char letter)
     return found;
 }
 
-/* A file whose first block of x, and whose name, survive a crash. */
+/* Creates a file with one block of 'x', and syncs both its data and its name. */
 static int make_durable(const char *name)
 {
     const int file = make(name);
@@ -239,7 +241,8 @@ static void test_a_rename_is_done_or_not(void **state)
     assert_in_range(done, SEEDS / 10, SEEDS - SEEDS / 10);
 }
 
-/* The kernel calls pages clean that it could not write: the next sync says nothing of them. */
+/* Linux marks pages as clean even if it failed to write them. The next sync then succeeds without
+ * writing them. */
 static void test_a_failed_sync_is_not_made_good_by_the_next(void **state)
 {
     size_t lost = 0;
@@ -253,7 +256,7 @@ static void test_a_failed_sync_is_not_made_good_by_the_next(void **state)
         sim->full->files[0].sync_fails = true;
         assert_int_equal(sync_file(file), -EIO);
         assert_int_equal(sync_file(file), 0);
-        assert_int_equal(count("a", 0, 'x'), BYTES); /* The cache has it. */
+        assert_int_equal(count("a", 0, 'x'), BYTES); /* The data is still in the page cache. */
         disk->forget(disk->context, file);
         const size_t left = count("a", 0, 'x');
         crash(file, true);
@@ -270,7 +273,7 @@ static void test_bits_flip_in_what_is_older_than_the_last_sync(void **state)
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         begin(seed);
         const int file = make_durable("a");
-        assert_false(sim_disk_flip(sim, 0)); /* All of it is the last. */
+        assert_false(sim_disk_flip(sim, 0)); /* The only data belongs to the last synced write. */
         put(file, BYTES, 'y');
         assert_int_equal(sync_file(file), 0);
         assert_true(sim_disk_flip(sim, 0));
@@ -290,7 +293,7 @@ static void test_a_full_disk_takes_nothing_that_needs_room(void **state)
     const int file = make("a");
     put(file, 0, 'x');
     sim->full->files[0].full_until_ms = 10;
-    put(file, 0, 'y'); /* Where there is room already. */
+    put(file, 0, 'y'); /* Overwriting needs no new space. */
     assert_int_equal(disk->allocate(disk->context, file, 4 * BYTES), -ENOSPC);
     assert_int_equal(disk->open(disk->context, 0, "b", WAL_FILE_CREATE), -ENOSPC);
     sim->now_ms = 10;

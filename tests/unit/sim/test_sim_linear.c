@@ -1,5 +1,5 @@
-/* The linearizability checker: histories that have an order and histories that have none, and a
- * comparison with the obvious search through all orders. */
+/* Tests the linearizability checker on histories that are linearizable and on histories that are
+ * not. Also compares it with a brute-force search over all orders. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -14,9 +14,10 @@
 
 enum { STATES_MAX = 100000 };
 
-/* --- histories in a line --- */
+/* --- handwritten histories --- */
 
-/* One step of a written history: 'c' calls operation `name`, 'r' returns it, 'd' drops it. */
+/* One step of a handwritten history. `what` is 'c' to call the operation `name`, 'r' to return from
+ * it, or 'd' to drop it. */
 struct step {
     char what;
     char name;
@@ -241,7 +242,7 @@ static void keys_are_judged_apart(void **state)
     sim_linear_free(history);
 }
 
-/* --- random histories of a real register, and the same with one answer changed --- */
+/* --- random histories of a correct register, optionally with one wrong response --- */
 
 static uint64_t random_next(uint64_t *random)
 {
@@ -249,7 +250,7 @@ static uint64_t random_next(uint64_t *random)
     return *random >> 33;
 }
 
-/* A register as the servers would keep it. */
+/* A register that behaves like a key on a correct server. */
 struct shadow {
     bool present;
     uint64_t value;
@@ -298,7 +299,7 @@ enum { CLIENTS = 4, RANDOM_OPERATIONS_MAX = 400 };
 struct client {
     size_t number;
     bool busy;
-    bool done; /* the server has carried it out */
+    bool done; /* the server has executed the call */
     struct sim_linear_call call;
     struct sim_linear_answer answer;
 };
@@ -323,7 +324,8 @@ static void client_call(struct sim_linear *history, struct client *client, uint6
     client->number = sim_linear_call(history, &client->call);
 }
 
-/* A history that a correct server gives; with `lie`, the answer to one read is an older value. */
+/* Generates a history that a correct server could produce. If `lie` is set, tries to make one read
+ * return a stale value, and reports in `lied` whether it did. */
 static struct sim_linear *history_random(uint64_t seed, size_t operations, unsigned lost_percent,
                                          bool lie, bool *lied)
 {
@@ -342,14 +344,15 @@ static struct sim_linear *history_random(uint64_t seed, size_t operations, unsig
             client_call(history, client, &random, &shadow, ++value);
             called++;
         } else if (random_next(&random) % 100 < lost_percent) {
-            /* Never answered; it may have been done or not. */
+            /* The call never gets a response. It may or may not have been executed. */
             client->busy = false;
         } else if (!client->done) {
             client->answer = shadow_do(&shadow, &client->call);
             client->done = true;
         } else {
             if (client->call.kind == SIM_LINEAR_READ && client->answer.found) {
-                /* Two overwrites ago, read by nobody since: no order can have it. */
+                /* Return the first value that was ever read. It was overwritten long ago, so no
+                 * valid order can explain the result. */
                 if (lie && !*lied && first_seen != 0 && called > operations / 2 &&
                     client->answer.value > first_seen + 20) {
                     client->answer.value = first_seen;
@@ -423,7 +426,7 @@ static void a_search_that_is_too_long_is_given_up(void **state)
     sim_linear_free(history);
 }
 
-/* --- every order of a few operations, tried --- */
+/* --- comparison with a brute-force search on short histories --- */
 
 enum { FEW = 5 };
 
@@ -431,7 +434,7 @@ struct few {
     struct sim_linear_call call[FEW];
     struct sim_linear_answer answer[FEW];
     size_t start[FEW];
-    size_t end[FEW]; /* SIZE_MAX: open */
+    size_t end[FEW]; /* SIZE_MAX if the operation never returned */
     size_t count;
 };
 
@@ -462,7 +465,8 @@ static bool few_fits(const struct few *few, const size_t *order, size_t count)
     return true;
 }
 
-/* All orders of all sets that hold every closed operation. */
+/* Returns whether any valid order exists. Tries every order of every subset that includes all
+ * completed operations. */
 static bool few_has_order(const struct few *few, size_t *order, size_t count, unsigned taken)
 {
     bool complete = true;
@@ -484,7 +488,7 @@ static bool few_has_order(const struct few *few, size_t *order, size_t count, un
     return false;
 }
 
-/* Calls and returns at random, with answers that may be true or not. */
+/* Generates random calls and returns. The responses are random too, so they may be wrong. */
 static struct sim_linear *few_draw(struct few *few, uint64_t *random)
 {
     static const enum sim_linear_kind kinds[] = {SIM_LINEAR_READ, SIM_LINEAR_WRITE,

@@ -1,4 +1,5 @@
-/* Answers from a small catalog: what each question gets, as recorded from Consul 1.8. */
+/* Tests the responses to DNS queries against a small catalog. The expected responses were recorded
+ * from Consul 1.8. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -22,7 +23,8 @@ static const struct dns_fixture_entry entries[] = {
      .port = 8300,
      .check = "passing"},
     {.node = "Under_Score", .address = "10.0.0.2", .service = "consul", .port = 8300},
-    /* The check that came with it calls the instance by another spelling of its id. */
+    /* The check refers to the instance ID as "Cased-1", which differs in case from "cased-1". */
+     * "cased-1". */
     {.node = "n20",
      .address = "10.0.0.20",
      .service = "cased",
@@ -121,7 +123,7 @@ static const struct dns_fixture_entry entries[] = {
 
 static struct dns_fixture fixture;
 
-/* The answer as text; valid until the next call. */
+/* Resolves a question and returns the response as text. The text is valid until the next call. */
 static const char *ask_as(const struct dns_config *config, const char *question, bool tcp,
                           uint16_t edns_size, size_t *size)
 {
@@ -161,7 +163,7 @@ static void questions_are_answered_as_recorded(void **state)
         {"n1.node.consul ANY", "NOERROR aa rd|an n1.node.consul 0 A 10.0.0.1"
                                "|an n1.node.consul 0 TXT \"rack=r1\""},
         {"n1.node.consul AAAA", "NOERROR aa rd|ar n1.node.consul 0 TXT \"rack=r1\""},
-        /* Its id, or the start of it. */
+        /* A node can be looked up by its ID or by a prefix of its ID. */
         {"5CA1.node.consul TXT", "NOERROR aa rd|an 5CA1.node.consul 0 TXT \"rack=r1\""},
         {"5ca1ab1e-0000-4000-8000-00000000abc1.node.consul A",
          "NOERROR aa rd|an 5ca1ab1e-0000-4000-8000-00000000abc1.node.consul 0 A 10.0.0.1"
@@ -183,7 +185,7 @@ static void questions_are_answered_as_recorded(void **state)
         {"node.service.consul A", "NOERROR aa rd|an node.service.consul 0 A 10.0.0.10"},
         {"node.consul A", UNKNOWN},
         {"consul A", UNKNOWN},
-        /* Services, tags, health, weights. */
+        /* Services, with tags, health and weights. */
         {"pg.service.consul A",
          "NOERROR aa rd|an pg.service.consul 0 A 10.1.0.2|an pg.service.consul 0 A 10.1.0.5"
          "|an pg.service.consul 0 A 10.1.9.1"},
@@ -216,7 +218,7 @@ static void questions_are_answered_as_recorded(void **state)
          "|an consul.service.consul 0 SRV 1 1 8300 n1.node.dc1.consul"
          "|ar Under_Score.node.dc1.consul 0 A 10.0.0.2|ar n1.node.dc1.consul 0 A 10.0.0.1"
          "|ar n1.node.dc1.consul 0 TXT \"rack=r1\""},
-        /* Which address. */
+        /* The choice between node, service and tagged addresses. */
         {"tagged.service.consul A", "NOERROR aa rd|an tagged.service.consul 0 A 10.2.0.2"},
         {"tagged.service.consul ANY", "NOERROR aa rd|an tagged.service.consul 0 AAAA 2001:db8::50"},
         {"only6.service.consul A", NOTHING_FITS},
@@ -224,7 +226,7 @@ static void questions_are_answered_as_recorded(void **state)
          "NOERROR aa rd"
          "|an dualed.service.consul 0 SRV 1 1 1 20010db8000000000000000000000009.addr.dc1.consul"
          "|ar 20010db8000000000000000000000009.addr.dc1.consul 0 AAAA 2001:db8::9"},
-        /* Host names. */
+        /* Addresses that are host names. */
         {"ext.node.consul AAAA", "NOERROR aa rd|an ext.node.consul 0 CNAME www.example.org"},
         {"outside.service.consul MX",
          "NOERROR aa rd|an outside.service.consul 0 CNAME www.example.org"},
@@ -236,7 +238,7 @@ static void questions_are_answered_as_recorded(void **state)
         {"inside.service.consul SRV",
          "NOERROR aa rd|an inside.service.consul 0 SRV 1 1 443 pool.service.consul"
          "|ar pool.service.consul 0 A 10.2.0.1"},
-        {"twins.service.consul SRV", /* each with what is behind its name */
+        {"twins.service.consul SRV", /* each target gets its own additional record */
          "NOERROR aa rd|an twins.service.consul 0 SRV 1 1 1 pool.service.consul"
          "|an twins.service.consul 0 SRV 1 1 2 pool.service.consul"
          "|ar pool.service.consul 0 A 10.2.0.1|ar pool.service.consul 0 A 10.2.0.1"},
@@ -244,7 +246,8 @@ static void questions_are_answered_as_recorded(void **state)
          "NOERROR aa rd|an alias2.node.consul 0 CNAME n1.node.consul"
          "|an n1.node.consul 0 A 10.0.0.1|an n1.node.consul 0 TXT \"rack=r1\""
          "|ar alias2.node.consul 0 TXT \"own=meta\""},
-        /* Names with odd bytes are found from inside only. */
+        /* A name with special characters cannot be queried directly, but resolves as a CNAME
+         * target. */
         {"at@home.node.consul A", UNKNOWN},
         {"tick'.node.consul A", UNKNOWN},
         {"alias3.node.consul A", "NOERROR aa rd|an alias3.node.consul 0 CNAME at@home.node.consul"
@@ -254,7 +257,7 @@ static void questions_are_answered_as_recorded(void **state)
                                "|an loop.node.consul 0 CNAME loop.node.consul"
                                "|an loop.node.consul 0 CNAME loop.node.consul"},
         {"self.service.consul A", "NOERROR aa rd|an self.service.consul 0 A 10.2.0.3"},
-        /* Addresses in names. */
+        /* Addresses encoded in .addr names. */
         {"0A0000FF.addr.any.thing.consul SRV",
          "NOERROR aa rd|an 0a0000ff.addr.any.thing.consul 0 A 10.0.0.255"},
         {"20010db8000000000000000000000001.addr.consul A",
@@ -262,17 +265,17 @@ static void questions_are_answered_as_recorded(void **state)
         {"0a00000.addr.consul A", "NOERROR aa rd"},
         {"0a000000f.addr.consul A", UNKNOWN},
         {"0a00000g.addr.consul A", UNKNOWN},
-        {"0a0000\xc3\xa9.addr.consul A", "NOERROR aa rd"}, /* 14 digits, shown escaped */
-        {"0000\xff.addr.consul A", UNKNOWN},               /* 8 */
+        {"0a0000\xc3\xa9.addr.consul A", "NOERROR aa rd"}, /* 14 characters when escaped */
+        {"0000\xff.addr.consul A", UNKNOWN},               /* 8 characters when escaped */
         {"x.0a000001.addr.consul A", UNKNOWN},
-        /* The zone; a node that is no host name is no name server. */
+        /* NS and SOA records. A server whose name is not a valid host name is not listed. */
         {"any.thing.Consul NS", "NOERROR aa rd|an consul 0 NS n1.node.dc1.consul"
                                 "|ar n1.node.dc1.consul 0 A 10.0.0.1"},
         {"consul SOA", "NOERROR aa rd"
                        "|an consul 0 SOA ns.consul hostmaster.consul 1700000000 3600 600 86400 0"
                        "|ar n1.node.dc1.consul 0 A 10.0.0.1|ns consul 0 NS n1.node.dc1.consul"},
         {"consul AXFR", "NOTIMP aa rd"},
-        /* Reverse names, foreign names. */
+        /* Reverse names, and names outside the domain. */
         {"1.0.0.10.in-addr.arpa PTR",
          "NOERROR aa rd|an 1.0.0.10.in-addr.arpa 0 PTR n1.node.dc1.consul"},
         {"1.9.1.10.IN-ADDR.arpa A",
@@ -318,7 +321,7 @@ static void settings_change_answers(void **state)
     config.service_ttls[1] = (struct dns_service_ttl){"poo*", 5};
     config.service_ttls[2] = (struct dns_service_ttl){"*", 1};
     config.service_ttls[3] = (struct dns_service_ttl){"pg", 7};
-    config.service_ttls[4] = (struct dns_service_ttl){"POOL", 8}; /* for none: capitals */
+    config.service_ttls[4] = (struct dns_service_ttl){"POOL", 8}; /* upper case never matches */
     config.service_ttl_count = 5;
     config.recursors[0] = "192.0.2.1";
     config.recursor_count = 1;
@@ -356,7 +359,7 @@ static size_t count_of(const char *text, const char *part)
     return count;
 }
 
-/* 200 instances, in each way that a client may ask for them. */
+/* Queries a service of 200 instances with various transports, buffer sizes and limits. */
 static void answers_are_shortened_to_what_the_client_takes(void **state)
 {
     static const struct {
@@ -405,8 +408,8 @@ static void answers_are_shortened_to_what_the_client_takes(void **state)
     }
 }
 
-/* Metadata are left out first, then whole answers, and no answer is longer than the client takes
- * (ask_as checks that). */
+/* To shorten a response, the resolver drops metadata TXT records first and answer records second.
+ * ask_as checks that no response exceeds the client's buffer size. */
 static void metadata_yield_to_answers(void **state)
 {
     size_t size;
@@ -419,14 +422,14 @@ static void metadata_yield_to_answers(void **state)
     assert_int_equal(count_of(answer, " SRV "), 3);
     assert_int_equal(count_of(answer, "|ar "), 3);
     assert_int_equal(count_of(answer, " TXT "), 0);
-    /* One answer that is too long with all its metadata. */
+    /* A single answer whose metadata does not fit. */
     answer = ask_as(&fixture.config, "big.service.consul SRV", false, 0, &size);
     assert_int_equal(count_of(answer, " SRV "), 1);
     assert_true(count_of(answer, "|ar ") >= 1);
     answer = ask_as(&fixture.config, "big.node.consul A", false, 0, &size);
     assert_int_equal(count_of(answer, "|an "), 1);
     assert_null(strstr(answer, " tc"));
-    /* Metadata that were asked for: the client shall come back over TCP. */
+    /* If the client asked for the metadata itself, TC makes it retry over TCP. */
     answer = ask_as(&fixture.config, "big.node.consul TXT", false, 0, &size);
     assert_non_null(strstr(answer, " tc"));
     answer = ask_as(&fixture.config, "big.node.consul TXT", true, 0, &size);
@@ -470,7 +473,7 @@ static void without_compression_names_are_written_out(void **state)
     assert_true(plain > compressed);
 }
 
-/* Label bytes that text cannot hold match nothing, and do no harm. */
+/* A label that contains special bytes, such as a dot or a space, must match nothing. */
 static void odd_bytes_match_nothing(void **state)
 {
     static const char *const labels[] = {"x.1", "dot.ted", "a b", "\1", "\377\376", "a\\b", "*"};
@@ -498,7 +501,8 @@ static void odd_bytes_match_nothing(void **state)
     store_read_end(&fixture.txn);
 }
 
-/* No memory for a reader, or none yet: what needs the store fails, what does not is answered. */
+/* The server may have no read transaction, for example when it is out of memory. Queries that need
+ * the store must then fail, and all others must get their usual response. */
 static void without_a_store_questions_fail(void **state)
 {
     uint8_t query[DNS_UDP_BYTES_DEFAULT], out[DNS_UDP_BYTES_DEFAULT];

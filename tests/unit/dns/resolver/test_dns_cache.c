@@ -1,5 +1,5 @@
-/* What is kept of services between questions: answers are those that a resolver without it gives,
- * whatever the catalog did in between. */
+/* Tests the resolver's service cache. A resolver with the cache must give the same responses as one
+ * without it, however the catalog changes between queries. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -32,7 +32,8 @@ static size_t answer(struct dns_resolver *resolver, struct dns_zone *zone, const
                                &seed, out, DNS_MESSAGE_BYTES_MAX);
 }
 
-/* Two zones, since where names stand is remembered in a zone's names: each resolver has its own. */
+/* Checks that both resolvers give the same response. Each needs its own zone, because the names in
+ * a zone store their offsets for compression. */
 static void expect_equal_answer(struct dns_zone *zone, struct dns_zone *other, const char *question,
                                 uint64_t seed)
 {
@@ -155,12 +156,13 @@ static void answers_are_the_same_with_and_without(void **state)
 
         assert_non_null(zone);
         assert_non_null(other);
-        dns_cache_flush(kept->cache); /* as for each new zone */
+        dns_cache_flush(kept->cache); /* A new zone always requires a flush. */
         expect_equal_answers(zone, other);
         if (below(2) == 0) {
             register_any();
         }
-        expect_equal_answers(zone, other); /* the zone as before, the catalog perhaps not */
+        /* The zone is the same, but the catalog may have changed. */
+        expect_equal_answers(zone, other);
         dns_zone_free(zone);
         dns_zone_free(other);
     }
@@ -181,7 +183,8 @@ static void renew(void)
     dns_cache_renew(kept->cache, &fixture.txn);
 }
 
-/* Writes to anything but the service leave it, and names that nobody has take no room. */
+/* A cached service must stay cached until that service itself changes. Queries for unknown names
+ * must not use cache space. */
 static void only_its_own_change_ends_it(void **state)
 {
     static uint8_t out[DNS_MESSAGE_BYTES_MAX];
@@ -229,7 +232,8 @@ static void only_its_own_change_ends_it(void **state)
 
 enum { FLAPPING = 24 };
 
-/* Two instances of each of three services, on nodes whose names begin alike. */
+/* Registers instance `which` with random check statuses. There are four nodes with similar names,
+ * and each has two instances of each of three services. */
 static void flap(unsigned which)
 {
     static const char *const nodes[] = {"f", "F-1", "f_", "FZ"};
@@ -259,7 +263,7 @@ static void checks_are_followed_without_reading_the_service_again(void **state)
     }
     dns_cache_flush(kept->cache);
     for (unsigned round = 0; round <= 100; round++) {
-        /* The last round has more changes than the store remembers. */
+        /* The last round makes more changes than the store's change history can hold. */
         for (unsigned i = round < 100 ? below(5) : 400; i > 0; i--) {
             flap(below(FLAPPING));
         }
@@ -270,7 +274,8 @@ static void checks_are_followed_without_reading_the_service_again(void **state)
     dns_zone_free(other);
 }
 
-/* A kept service misses any number of changes of any kind between two questions. */
+/* A cached service must be correct after any number and kind of changes between two queries for
+ * it. */
 static void services_are_right_whenever_they_are_asked_for(void **state)
 {
     struct dns_zone *zone = dns_zone_new(&fixture.config);
@@ -294,8 +299,9 @@ static void services_are_right_whenever_they_are_asked_for(void **state)
     dns_zone_free(other);
 }
 
-/* A service of more instances than an answer looks at is kept, too, else every question about it
- * reads all of them from the store; which ones are looked at is as random as there. */
+/* A service with more instances than one query examines must be cached too, or every query would
+ * read all of them from the store. The cache must pick the same random instances as an uncached
+ * lookup. */
 static void large_services_are_kept(void **state)
 {
     enum { COUNT = DNS_INSTANCES_MAX + 100, QUESTIONS = 24 };
@@ -327,7 +333,8 @@ static void large_services_are_kept(void **state)
     for (unsigned i = 0; i < QUESTIONS; i++) {
         expect_equal_answer(zone, other, questions[i % 4], i);
         assert_true(kept->instance_count > DNS_INSTANCES_MAX / 6);
-        assert_int_equal(kept->list[0]->kept != NULL, i > 0); /* the store is read once */
+        /* Every query after the first uses the cache. */
+        assert_int_equal(kept->list[0]->kept != NULL, i > 0);
     }
     assert_int_equal(kept->instance_count, plain->instance_count);
     store_read_end(&fixture.txn);
@@ -335,8 +342,8 @@ static void large_services_are_kept(void **state)
     dns_zone_free(other);
 }
 
-/* What addresses are called is kept, too, nobody's included: until the cache is told that the
- * catalog is another one, nothing is read. */
+/* Reverse lookups are cached too, including those without a result. The store is not read again
+ * until dns_cache_renew reports a changed catalog. */
 static void reverse_names_are_kept(void **state)
 {
     static uint8_t out[DNS_MESSAGE_BYTES_MAX];
@@ -372,8 +379,8 @@ static void reverse_names_are_kept(void **state)
     dns_zone_free(zone);
 }
 
-/* Each of many instances leads to a name with many behind it, all kept: what is looked at has an
- * end. Begins with the service of the test before. */
+/* Each of many instances has the name of a large, cached service as its address. The work for one
+ * query must still be bounded. This test uses the service "huge" from the previous test. */
 static void kept_names_behind_names_are_looked_at_within_a_bound(void **state)
 {
     enum { LED = 40 };
@@ -410,8 +417,8 @@ static void kept_names_behind_names_are_looked_at_within_a_bound(void **state)
     dns_zone_free(zone);
 }
 
-/* More services than are kept, and one that is too large: answers go on, and those that have room
- * are kept beside it. */
+/* Registers more services than the cache can hold, and one service that is too large for it. All of
+ * them must still resolve, and those that fit must be cached. */
 static void what_has_no_room_is_read_from_the_store(void **state)
 {
     enum { META_BYTES = 32 << 10, BIG = DNS_CACHE_BYTES / META_BYTES };
@@ -441,7 +448,7 @@ static void what_has_no_room_is_read_from_the_store(void **state)
         (void)answer(kept, zone, "big.service.consul A", 0, false, 1, out);
         assert_int_equal(out[7], 1);
         assert_null(kept->list[0]->kept);
-        assert_in_range(kept->cache->arena_used, 1, 64); /* its name */
+        assert_in_range(kept->cache->arena_used, 1, 64); /* Only the service's name is stored. */
     }
     for (unsigned i = 0; i < 2 * (DNS_CACHE_SERVICES_MAX + 20); i++) {
         (void)snprintf(question, sizeof(question), "many-%u.service.consul A", i / 2);

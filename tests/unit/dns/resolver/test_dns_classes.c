@@ -1,6 +1,6 @@
-/* Classes of questions that name servers have been known to get wrong, a table or a sweep for each,
- * from the message's bytes to the answer's: names, headers, EDNS, sizes to the byte, spelling,
- * limits of labels, domains that overlap, order. */
+/* Tests classes of queries that name servers are known to get wrong. Each test sends raw messages
+ * to the resolver and checks the responses. The tests cover names, headers, EDNS, size limits,
+ * letter case, label lengths, overlapping domains and record order. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -18,14 +18,16 @@
     }
 #define SIXTY_THREE "aaaaaaaaaabbbbbbbbbbccccccccccddddddddddeeeeeeeeeeffffffffffggg"
 
-enum { SIZED = 40, SHUFFLED = 9, WIDE = 700, LED = 100 }; /* instances of four services */
+/* The number of instances of each of four test services. */
+enum { SIZED = 40, SHUFFLED = 9, WIDE = 700, LED = 100 };
 
 static struct dns_fixture fixture;
 static struct dns_resolver *resolver;
 static uint64_t random_state = 1;
 static uint8_t out[DNS_MESSAGE_BYTES_MAX];
 
-/* The answer's size. One resolver for all: what one answer leaves must not reach the next. */
+/* Resolves a query into `out` and returns the size of the response. All tests share one resolver,
+ * to check that no state leaks from one response into the next. */
 static size_t answer_raw(const struct dns_config *config, struct slice query, bool tcp)
 {
     struct dns_zone *zone = dns_zone_new(config);
@@ -59,7 +61,8 @@ static const char *ask(const struct dns_config *config, const char *question)
 
 /* --- names --- */
 
-/* A name of two labels, reached through `jumps` pointers, each to the one before it. */
+/* Reads a two-label name through a chain of `jumps` compression pointers, each of which points to
+ * the previous one. */
 static void chains_of_pointers_end(void **state)
 {
     static const size_t jumps[] = {0, 1, 2, 126, 127, 128, 1000, 8000};
@@ -91,7 +94,8 @@ static void chains_of_pointers_end(void **state)
     }
 }
 
-/* No byte in a label does harm: the question comes back as it was, and nothing is called so. */
+/* A label may contain any byte. The response must echo the question unchanged and must not match
+ * any name. */
 static void any_byte_may_stand_in_a_label(void **state)
 {
     static const struct {
@@ -132,17 +136,17 @@ static void any_byte_may_stand_in_a_label(void **state)
             }
             const unsigned rcode = out[3] & 0xf;
 
-            /* An address of odd length gets an empty answer from Consul. */
+            /* Consul returns an empty NOERROR response for a hexadecimal address of odd length. */
             if (rcode != DNS_NXDOMAIN && rcode != DNS_REFUSED && rcode != DNS_SERVFAIL &&
                 !(rcode == DNS_NOERROR && out[7] == 0 && strcmp(places[i].name, "digits") == 0)) {
                 fail_msg("%s, byte %u: rcode %u", places[i].name, byte, rcode);
             }
-            (void)answer_text(size); /* aborts on what cannot be read */
+            (void)answer_text(size); /* This aborts if the response is malformed. */
         }
     }
 }
 
-/* Case never matters, and the question comes back in its own. */
+/* Names are case-insensitive, and the response keeps the letter case of the query. */
 static void spelling_is_kept_and_does_not_matter(void **state)
 {
     static const struct {
@@ -170,7 +174,8 @@ static void spelling_is_kept_and_does_not_matter(void **state)
             const char *owner = name;
             char lower[128];
 
-            if (strstr(cases[i].name, "addr") != NULL) { /* Consul's own: these in lower case. */
+            /* Consul returns .addr names in lower case. */
+            if (strstr(cases[i].name, "addr") != NULL) {
                 (void)snprintf(lower, sizeof(lower), "%s", cases[i].name);
                 owner = lower;
             }
@@ -181,7 +186,8 @@ static void spelling_is_kept_and_does_not_matter(void **state)
     }
 }
 
-/* 63 bytes are a label; what is longer is registered, but has no name in DNS. */
+/* A label has at most 63 bytes. A longer name can be registered in the catalog, but has no DNS
+ * name. */
 static void labels_have_63_bytes_at_most(void **state)
 {
     const char *answer;
@@ -193,7 +199,8 @@ static void labels_have_63_bytes_at_most(void **state)
                         "NOERROR aa rd|an " SIXTY_THREE ".service.consul 0 A 10.0.1.63");
     assert_string_equal(ask(&fixture.config, SIXTY_THREE ".long.service.consul A"),
                         "NOERROR aa rd|an " SIXTY_THREE ".long.service.consul 0 A 10.0.1.63");
-    /* Of the service's two nodes one has no name: it is an address, but no target. */
+    /* One of the service's two nodes has a name that is too long. It appears in A records but not
+     * as an SRV target. */
     answer = ask(&fixture.config, "long.service.consul A");
     assert_non_null(strstr(answer, "10.0.1.63"));
     assert_non_null(strstr(answer, "10.0.1.64"));
@@ -214,7 +221,7 @@ static void headers_of_all_kinds(void **state)
     memcpy(query + DNS_HEADER_BYTES, question, sizeof(question) - 1);
     const size_t size = DNS_HEADER_BYTES + sizeof(question) - 1;
 
-    /* Every combination of the flags' 16 bits. */
+    /* Sweep the 16 flag bits. Values with QR set are only sampled. */
     for (unsigned flags = 0; flags <= UINT16_MAX; flags += flags < 0x8000 ? 1 : 61) {
         const unsigned opcode = (flags >> DNS_OPCODE_SHIFT) & 0xf;
 
@@ -222,20 +229,20 @@ static void headers_of_all_kinds(void **state)
         query[2] = (uint8_t)(flags >> 8);
         query[3] = (uint8_t)flags;
         if (flags % 13 != 0 && opcode != DNS_OPCODE_QUERY) {
-            continue; /* They are alike. */
+            continue; /* Other opcodes all behave alike, so a sample is enough. */
         }
         const size_t answer =
             answer_raw(&fixture.config, slice_from((const char *)query, size), false);
         const unsigned got = (unsigned)(out[2] << 8) | out[3];
 
         if ((flags & DNS_FLAG_QR) != 0) {
-            assert_int_equal(answer, 0); /* An answer to an answer would go on for ever. */
+            assert_int_equal(answer, 0); /* Responding to a response could start an endless loop. */
             continue;
         }
         assert_true(answer >= DNS_HEADER_BYTES);
         assert_true((got & DNS_FLAG_QR) != 0);
         assert_int_equal((got >> DNS_OPCODE_SHIFT) & 0xf, opcode);
-        assert_int_equal(got & 0x60, 0); /* Z and AD: never */
+        assert_int_equal(got & 0x60, 0); /* Z and AD are never set. */
         if (opcode == DNS_OPCODE_QUERY) {
             assert_int_equal(got & (DNS_FLAG_RD | DNS_FLAG_CD),
                              flags & (DNS_FLAG_RD | DNS_FLAG_CD));
@@ -253,7 +260,7 @@ static void counts_classes_and_what_follows(void **state)
     static const struct {
         const char *name;
         struct slice query;
-        int rcode; /* -1: silence */
+        int rcode; /* -1 if no response is expected */
     } cases[] = {
         {"no question", BYTES("\x12\x34\1\0\0\0\0\0\0\0\0\0"), DNS_FORMERR},
         {"two questions", BYTES("\x12\x34\1\0\0\2\0\0\0\0\0\0" N1 "\0\1\0\1" N1 "\0\1\0\1"),
@@ -294,7 +301,8 @@ static void counts_classes_and_what_follows(void **state)
 
 /* --- EDNS --- */
 
-/* OPT records as they may come; the recorded server takes any version as 0, and the last OPT. */
+/* Tests unusual OPT records. As recorded from Consul, any EDNS version is treated as 0, and the
+ * last OPT record counts. */
 static void edns_of_all_kinds(void **state)
 {
 #define QUERY(answers, authorities, additionals)                                                   \
@@ -304,7 +312,7 @@ static void edns_of_all_kinds(void **state)
         const char *name;
         struct slice query;
         int rcode;
-        const char *edns; /* NULL: none in the answer */
+        const char *edns; /* NULL if the response must have no OPT record */
     } cases[] = {
         {"none", BYTES(QUERY("\0", "\0", "\0")), DNS_NOERROR, NULL},
         {"version 0", BYTES(QUERY("\0", "\0", "\1") OPT("\4\xd0", "\0\0\0\0\0\0")), DNS_NOERROR,
@@ -381,13 +389,15 @@ static size_t ask_sized(const struct dns_config *config, const char *question, b
     return answer_raw(config, slice_from((const char *)query, size), tcp);
 }
 
-/* Each size that a client may take, around the whole answer's: to the byte it is whole or cut,
- * never larger, never empty, and cut answers say so if they are to. */
+/* Tries every EDNS buffer size from 513 bytes to just above the size of the full response. The
+ * response must be complete exactly when it fits, must never exceed the buffer, and must never be
+ * empty. A shortened response must have TC set when the configuration or the query type requires
+ * it. */
 static void answers_fit_to_the_byte(void **state)
 {
     static const struct {
         const char *question;
-        bool tells_always; /* TC without enable_truncate */
+        bool tells_always; /* TC is set even without enable_truncate */
     } cases[] = {
         {"sized.service.consul A", false},
         {"sized.service.consul SRV", false},
@@ -420,8 +430,8 @@ static void answers_fit_to_the_byte(void **state)
     }
 }
 
-/* An instance at its node, others at that node's name: a shortened answer tells its address once.
- */
+/* Some instances use their node's address, and others have that node's DNS name as their address. A
+ * shortened response must contain the node's A record only once. */
 static void equal_names_are_one_however_they_came_about(void **state)
 {
     (void)state;
@@ -433,7 +443,8 @@ static void equal_names_are_one_however_they_came_about(void **state)
     }
 }
 
-/* TCP gives all, up to what its length field can say; EDNS plays no role there. */
+/* A TCP response contains as many records as its 16-bit length field allows. The EDNS buffer size
+ * does not apply. */
 static void tcp_answers_end_where_their_length_does(void **state)
 {
     struct dns_config config = fixture.config;
@@ -457,7 +468,8 @@ static void tcp_answers_end_where_their_length_does(void **state)
     }
 }
 
-/* Each of many instances leads to a name that many are behind: what is read has an end. */
+/* Each of many instances has the name of a large service as its address. The number of store reads
+ * for one query must be bounded. */
 static void names_behind_names_are_read_within_a_bound(void **state)
 {
     enum {
@@ -470,7 +482,7 @@ static void names_behind_names_are_read_within_a_bound(void **state)
 
     (void)state;
     assert_in_range(LED_TO_MAX, 1, LED - 1);
-    for (unsigned turn = 0; turn < 2; turn++) { /* of each question anew */
+    for (unsigned turn = 0; turn < 2; turn++) { /* The bound applies to each query separately. */
         const size_t size =
             answer_raw(&fixture.config, slice_from((const char *)query, query_size), true);
 
@@ -496,12 +508,12 @@ static void domains_that_overlap(void **state)
         {"consul", "", "dc1", "n1.node.dc1.peer.consul A", false},
         {"consul", "", "dc", "n1.node.dc.consul A", true},
         {"consul", "", "dc", "n1.node.dc.dc.consul A", true},
-        /* The domain is called like the datacenter. */
+        /* The domain has the same name as the datacenter. */
         {"dc1", "", "dc1", "n1.node.dc1 A", true},
         {"dc1", "", "dc1", "n1.node.dc1.dc1 A", true},
         {"consul", "dc1", "dc1", "n1.node.dc1.dc1 A", true},
         {"consul", "dc1", "dc1", "n1.node.dc1.consul A", true},
-        /* One domain lies below the other; the longer one counts. */
+        /* One domain is a subdomain of the other. The longer match wins. */
         {"consul", "dc1.consul", "dc1", "n1.node.dc1.consul A", true},
         {"consul", "dc1.consul", "dc1", "n1.node.dc1.dc1.consul A", true},
         {"consul", "dc1.consul", "dc1", "n1.node.consul A", true},
@@ -509,20 +521,20 @@ static void domains_that_overlap(void **state)
         {"dc1.consul", "consul", "dc1", "n1.node.dc1.consul A", true},
         {"consul", "test.consul", "dc1", "n1.node.test.consul A", true},
         {"consul", "test.consul", "dc1", "n1.node.dc1.test.consul A", true},
-        /* The end of a label is no label. */
+        /* The domain must match whole labels, not just the end of a label. */
         {"consul", "", "my-consul", "n1.node.my-consul.consul A", true},
         {"consul", "", "dc1", "n1.node.my-consul A", false},
         {"consul", "", "dc1", "n1.node.myconsul A", false},
-        /* The root, spelled both ways. */
+        /* The root domain, written as "" and as ".". */
         {"", "", "dc1", "n1.node A", true},
         {".", "", "dc1", "n1.node.dc1 A", true},
         {".", "", "dc1", "n1.node.dc2 A", false},
         {".", "", "dc1", "n1.node.consul A", false},
         {".", "consul", "dc1", "n1.node.consul A", true},
         {"consul", ".", "dc1", "n1.node A", false},
-        /* Words of the grammar as names. */
+        /* Keywords such as "node" are used as the domain or the datacenter. */
         {"node", "", "dc1", "n1.node.node A", true},
-        {"node", "", "node", "n1.node.node.node A", false}, /* right-most word: node n1.node */
+        {"node", "", "node", "n1.node.node.node A", false}, /* looks up the node "n1.node" */
         {"service", "", "dc1", "n1.node.service A", true},
         {"consul", "", "node", "n1.node.node.consul A", false},
     };
@@ -543,7 +555,7 @@ static void domains_that_overlap(void **state)
     }
 }
 
-/* Every name is below the root, but for reverse names. */
+/* If the domain is the root, it includes every name except reverse names. */
 static void the_root_may_be_the_domain(void **state)
 {
     struct dns_config config = fixture.config;
@@ -560,7 +572,7 @@ static void the_root_may_be_the_domain(void **state)
     assert_string_equal(ask(&config, "x.arpa A"), "SERVFAIL rd ra");
 }
 
-/* A domain leaves room for the names that every answer about it may need. */
+/* The domain must be short enough for names that are derived from it, such as hostmaster.DOMAIN. */
 static void a_domain_may_be_long_but_not_too_long(void **state)
 {
     struct dns_config config = fixture.config;
@@ -569,7 +581,7 @@ static void a_domain_may_be_long_but_not_too_long(void **state)
 
     (void)state;
     (void)snprintf(domain, sizeof(domain), "%s.%s.%s.%.50s", SIXTY_THREE, SIXTY_THREE, SIXTY_THREE,
-                   SIXTY_THREE); /* 242 bytes; with "hostmaster." 253 */
+                   SIXTY_THREE); /* 242 bytes, or 253 with "hostmaster." */
     config.domain = domain;
     (void)snprintf(question, sizeof(question), "%s SOA", domain);
     assert_non_null(strstr(ask(&config, question), " SOA ns."));
@@ -580,11 +592,12 @@ static void a_domain_may_be_long_but_not_too_long(void **state)
     config.alt_domain = domain;
     struct dns_zone *zone = dns_zone_new(&config);
 
-    assert_non_null(zone); /* Nothing is ever called so. */
+    assert_non_null(zone); /* No names are derived from alt_domain, so it may be longer. */
     dns_zone_free(zone);
 }
 
-/* What nobody may read is not there; what needs no reading is. */
+/* If ACLs deny everything, all catalog names appear not to exist. Names that need no catalog lookup
+ * still resolve. */
 static void with_all_denied_nothing_is_there(void **state)
 {
 #define SOA "|ns consul 0 SOA ns.consul hostmaster.consul 1700000000 3600 600 86400 0"
@@ -615,7 +628,7 @@ static void with_all_denied_nothing_is_there(void **state)
 
 /* --- order --- */
 
-/* Pearson's statistic of counts that should be equal. */
+/* Returns Pearson's chi-squared statistic for counts that should all be equal. */
 static double chi_square(const unsigned *counts, size_t count, unsigned total)
 {
     const double wanted = (double)total / (double)count;
@@ -629,8 +642,8 @@ static double chi_square(const unsigned *counts, size_t count, unsigned total)
     return sum;
 }
 
-/* Each instance is at each place equally often, also where only three of them are told. The
- * generator's seed is fixed, so this passes always or never. */
+/* Each instance must appear at each position equally often, even if a response contains only three
+ * instances. The seed is fixed, so the test is deterministic. */
 static void the_order_is_uniform(void **state)
 {
     enum { TURNS = 3600 };
@@ -642,13 +655,13 @@ static void the_order_is_uniform(void **state)
                  {"ordered.service.consul A", true, SHUFFLED},
                  {"ordered.service.consul SRV", false, 3},
                  {"ordered.service.consul SRV", true, SHUFFLED}};
-    const double bound = 31.8; /* 8 degrees of freedom, one in ten thousand */
+    const double bound = 31.8; /* critical value for 8 degrees of freedom, p = 0.0001 */
 
     (void)state;
     struct dns_zone *zone = dns_zone_new(&fixture.config);
 
     assert_non_null(zone);
-    for (int kept = 0; kept < 2; kept++) { /* read from the store each time, and kept */
+    for (int kept = 0; kept < 2; kept++) { /* Run without the cache first, then with it. */
         DNS_REQUIRE(store_read_begin(fixture.store, &fixture.txn) == 0);
         if (kept != 0) {
             resolver->cache = dns_cache_new();

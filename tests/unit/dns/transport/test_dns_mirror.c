@@ -1,5 +1,6 @@
-/* The responder on a store that holds only what was asked for: who asks first waits until it has
- * come, and everything that an answer needs is asked for, one after the other. */
+/* Tests the DNS server on a mirror, which is a store that holds only the entries that clients have
+ * queried. The first query for a name waits until its entry has been fetched. If a response needs
+ * several entries, the server requests them one after another. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -20,10 +21,10 @@ enum { WAIT_MS = 60000, SILENCE_MS = 60, START_TRIES = 20 };
 static struct dns_fixture fixture;
 static struct dns_server *server;
 
-/* --- a mirror whose owner is the test --- */
+/* --- a mirror that the test fills by hand --- */
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-static char wants[256]; /* "service web, node db, " */
+static char wants[256]; /* the requested entries, such as "service web, node db, " */
 static unsigned want_count;
 
 static struct slice mirror_key(char out[300], enum dns_mirror_kind kind, struct slice name)
@@ -61,7 +62,8 @@ static void mirror_want(void *context, enum dns_mirror_kind kind, struct slice n
     pthread_mutex_unlock(&lock);
 }
 
-/* Waits until so many names have been wanted; they are `expected`. */
+/* Waits until the server has requested `count` entries in total. Compares the list with `expected`
+ * unless that is NULL. */
 static void expect_wants(unsigned count, const char *expected)
 {
     unsigned seen = 0;
@@ -82,7 +84,7 @@ static void expect_wants(unsigned count, const char *expected)
     pthread_mutex_unlock(&lock);
 }
 
-/* The store has all of the subject from now on. */
+/* Marks a mirror entry as complete and notifies the server. */
 static void mirror_fill(enum dns_mirror_kind kind, const char *name, const char *value)
 {
     char key[300];
@@ -98,7 +100,7 @@ static void mirror_fill(enum dns_mirror_kind kind, const char *name, const char 
 
 /* --- clients --- */
 
-/* The SOA record behind it has the time in it. */
+/* Only a prefix of the response, because the rest of the SOA record contains the current time. */
 #define NXDOMAIN "NXDOMAIN aa rd|ns consul 0 SOA ns.consul hostmaster.consul"
 
 static void start(uint64_t wait_ms)
@@ -174,7 +176,8 @@ static bool is_silent(int fd)
 
 /* --- tests --- */
 
-/* What the catalog has under other names does not answer for one that was not mirrored yet. */
+/* A query must wait until its own entry is marked as complete, even if the store already has
+ * matching records. */
 static void a_first_question_waits_for_its_service(void **state)
 {
     static const int types[] = {SOCK_DGRAM, SOCK_STREAM};
@@ -195,7 +198,8 @@ static void a_first_question_waits_for_its_service(void **state)
         dns_fixture_register(&fixture, &(struct dns_fixture_entry){.node = "n7",
                                                                    .address = "10.0.0.7",
                                                                    .service = services[i]});
-        dns_server_mirrored(server); /* Something has come, but not all of this. */
+        /* The mirror has changed, but this entry is still incomplete. */
+        dns_server_mirrored(server);
         assert_true(is_silent(fd));
         mirror_fill(DNS_MIRROR_SERVICE, services[i], "");
         expect(fd, types[i], expected);
@@ -206,7 +210,7 @@ static void a_first_question_waits_for_its_service(void **state)
     }
 }
 
-/* That there is none is known, too. */
+/* The mirror also records that a name does not exist. */
 static void what_does_not_exist_is_known_as_well(void **state)
 {
     (void)state;
@@ -223,7 +227,8 @@ static void what_does_not_exist_is_known_as_well(void **state)
     (void)close(fd);
 }
 
-/* A service at a host name that is a node's, whose own address is another service's name. */
+/* The address of a service is the name of a node, and that node's address is the name of another
+ * service. */
 static void every_name_on_the_way_is_asked_for(void **state)
 {
     (void)state;
@@ -250,7 +255,7 @@ static void every_name_on_the_way_is_asked_for(void **state)
            "NOERROR aa rd|an alias.node.consul 0 CNAME end.service.consul"
            "|an chain.service.consul 0 CNAME alias.node.consul"
            "|an end.service.consul 0 A 10.0.0.9");
-    /* Name servers are a service, too. */
+    /* An NS query needs the entry for the "consul" service. */
     ask(fd, SOCK_DGRAM, "consul NS");
     expect_wants(4, "service chain, node alias, service end, service consul, ");
     mirror_fill(DNS_MIRROR_SERVICE, "consul", "");
@@ -258,7 +263,8 @@ static void every_name_on_the_way_is_asked_for(void **state)
     (void)close(fd);
 }
 
-/* "ab12.node.consul" is the node whose id begins so: the owner says which it is. */
+/* "ab12.node.consul" refers to the node whose ID starts with ab12. The mirror entry supplies that
+ * node's name. */
 static void a_node_is_known_by_its_id(void **state)
 {
     (void)state;
@@ -289,7 +295,8 @@ static void addresses_have_the_names_that_the_owner_says(void **state)
     (void)close(fd);
 }
 
-/* With nobody in reach a question fails, in time for its client to hear of it. */
+/* If the entry never arrives, the query must fail soon enough for the client to receive the
+ * failure. */
 static void a_wait_has_an_end(void **state)
 {
     (void)state;
@@ -302,7 +309,8 @@ static void a_wait_has_an_end(void **state)
     (void)close(fd);
 }
 
-/* One client cannot take all places, and what cannot wait fails at once. */
+/* A single client may have only a limited number of waiting queries. Further queries fail
+ * immediately. */
 static void what_waits_has_a_bound(void **state)
 {
     char question[64];
@@ -340,7 +348,8 @@ static void who_leaves_waits_no_more(void **state)
     (void)close(fd);
 }
 
-/* The owner keeps what is asked for: also what is answered from what a thread remembers. */
+/* The mirror keeps the entries that are in use. Every query must therefore count as a use, even if
+ * it is served from a thread's cache. */
 static void each_question_counts_as_asking(void **state)
 {
     (void)state;

@@ -1,5 +1,5 @@
-/* The responder on real sockets: both transports on one port, and clients that misbehave cost
- * themselves only. */
+/* Tests the DNS server on real sockets. UDP and TCP share one port, and a misbehaving client must
+ * not affect other clients. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -18,7 +18,7 @@
 #include "dns/transport/dns_server_internal.h"
 #include "tests/unit/support/dns_fixture.h"
 
-enum { ANSWER_WAIT_MS = 60000, IDLE_MS = 3600 * 1000 /* so that no slow machine reaches it */ };
+enum { ANSWER_WAIT_MS = 60000, IDLE_MS = 3600 * 1000 /* never reached in a test */ };
 
 enum { START_TRIES = 20 };
 
@@ -39,7 +39,7 @@ static int client_open(int type)
     return fd;
 }
 
-/* TCP from 127.0.1.`host`. */
+/* Opens a TCP connection from the address 127.0.1.`host`. */
 static int client_open_from(unsigned host)
 {
     const struct sockaddr_in own = {.sin_family = AF_INET,
@@ -57,7 +57,7 @@ static int client_open_from(unsigned host)
     return fd;
 }
 
-/* A framed query; returns its size. */
+/* Builds a query with the TCP length prefix, and returns its total size. */
 static size_t tcp_query(const char *question, uint8_t *out, size_t out_bytes)
 {
     const size_t size = dns_fixture_query(question, 0, out + 2, out_bytes - 2);
@@ -78,7 +78,7 @@ static void send_all(int fd, const uint8_t *data, size_t size)
     }
 }
 
-/* False when the connection ends. */
+/* Reads exactly `size` bytes. Returns false if the connection ends first. */
 static bool receive_all(int fd, uint8_t *data, size_t size)
 {
     while (size > 0) {
@@ -150,7 +150,8 @@ static int start_threads(unsigned threads)
                                         .seed = 1,
                                         .tcp_idle_ms = IDLE_MS};
 
-    for (int tries = 0; tries < START_TRIES; tries++) { /* until a port is free on both */
+    /* Retry until a port is free on both addresses. */
+    for (int tries = 0; tries < START_TRIES; tries++) {
         if (dns_server_start(&options, &server, &err) == 0) {
             return 0;
         }
@@ -237,7 +238,8 @@ static void what_is_no_query_ends_the_connection(void **state)
     }
 }
 
-/* Also such that come in fragments; what stands behind a question is nobody's business. */
+/* This includes datagrams that are large enough to be fragmented. Any bytes after the question are
+ * ignored. */
 static void datagrams_of_all_sizes_are_answered(void **state)
 {
     enum { DATAGRAM_BYTES_MAX = 65507 };
@@ -265,8 +267,8 @@ static void datagrams_of_all_sizes_are_answered(void **state)
     udp_expect(N1_QUESTION, N1_ANSWER);
 }
 
-/* It sends queries with large answers and takes none: it must wait, the others must not; and when
- * it reads at last, nothing is missing. */
+/* A client sends queries with large responses and does not read them. That client must be blocked
+ * without delaying others, and must get every response once it starts reading. */
 static void a_slow_reader_costs_itself_only(void **state)
 {
     enum { QUERIES = 3000, ANSWER_BYTES_MAX = 4096 };
@@ -276,7 +278,8 @@ static void a_slow_reader_costs_itself_only(void **state)
     size_t sent = 0;
 
     (void)state;
-    /* As much as the kernel takes: the server stops reading when its answers are not taken. */
+    /* Send until the socket blocks. The server stops reading when its responses are not
+     * consumed. */
     while (sent < QUERIES * size) {
         const ssize_t rc =
             send(fd, query + sent % size, size - sent % size, MSG_NOSIGNAL | MSG_DONTWAIT);
@@ -300,7 +303,7 @@ static void a_slow_reader_costs_itself_only(void **state)
 
         assert_in_range(answer_size, 200 * 16, sizeof(answer));
         assert_true(receive_all(fd, answer, answer_size));
-        assert_int_equal(answer[7], 200); /* records */
+        assert_int_equal(answer[7], 200); /* the answer count */
     }
     (void)close(fd);
 }
@@ -329,7 +332,8 @@ static void one_client_has_a_limit_of_connections(void **state)
     }
 }
 
-/* All connections are taken, by several clients: a new one costs the one that was idle longest. */
+/* When several clients have used up all connection slots, a new connection replaces the one that
+ * has been idle longest. */
 static void the_longest_idle_connection_makes_room(void **state)
 {
     enum { CLIENTS = DNS_TCP_CONNS_MAX / DNS_TCP_CONNS_PER_CLIENT };
@@ -344,14 +348,15 @@ static void the_longest_idle_connection_makes_room(void **state)
     limit.rlim_cur = limit.rlim_max;
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &limit), 0);
     if (limit.rlim_cur < 3 * DNS_TCP_CONNS_MAX) {
-        skip(); /* Both ends are this process's. */
+        skip(); /* This process needs descriptors for both ends of each connection. */
     }
     for (size_t i = 0; i < DNS_TCP_CONNS_MAX; i++) {
         fds[i] = client_open_from((unsigned)(2 + i / DNS_TCP_CONNS_PER_CLIENT));
         send_all(fds[i], query, size);
         tcp_expect(fds[i], N1_ANSWER);
     }
-    send_all(fds[0], query, size); /* The first is not idle, the second is by now. */
+    /* Use the first connection, so that the second is now idle longest. */
+    send_all(fds[0], query, size);
     tcp_expect(fds[0], N1_ANSWER);
     const int newcomer = client_open_from(2 + CLIENTS);
 
@@ -366,8 +371,8 @@ static void the_longest_idle_connection_makes_room(void **state)
     }
 }
 
-/* Without a descriptor for it, and none of its own to give up, the server lets go of a client that
- * it cannot take: else the listener would stay ready, and its thread busy, for as long as that. */
+/* The server has no free descriptor and no idle connection to close. It must still accept and drop
+ * a new client, because otherwise the listener would stay readable and the thread would spin. */
 static void without_descriptors_a_client_is_let_go(void **state)
 {
     const struct sockaddr_in address = {.sin_family = AF_INET,
@@ -381,9 +386,9 @@ static void without_descriptors_a_client_is_let_go(void **state)
     const size_t size = tcp_query(N1_QUESTION, query, sizeof(query));
 
     (void)state;
-    assert_int_equal(shutdown(fd, SHUT_WR), 0); /* The server has no connection then. */
+    assert_int_equal(shutdown(fd, SHUT_WR), 0); /* Leave the server without any connection. */
     assert_false(receive_all(fd, &byte, 1));
-    const int lowest = dup(fd); /* of those that are free */
+    const int lowest = dup(fd); /* the lowest free descriptor */
 
     assert_true(lowest >= 0);
     (void)close(lowest);
@@ -408,9 +413,9 @@ static void without_descriptors_a_client_is_let_go(void **state)
     (void)close(third);
 }
 
-/* Symptom: without descriptors a new client cost two that were idle. Cause: Linux looks for a
- * descriptor before it looks for a client, so accept() fails for want of one though nobody waits
- * any more. */
+/* Regression test: when no descriptor was free, one new client caused two idle connections to be
+ * closed. Linux allocates the descriptor before it checks for a pending connection, so accept()
+ * fails with EMFILE even if no client is waiting. */
 static void without_descriptors_a_client_costs_one_idle_connection(void **state)
 {
     const struct sockaddr_in address = {.sin_family = AF_INET,
@@ -431,7 +436,7 @@ static void without_descriptors_a_client_costs_one_idle_connection(void **state)
         send_all(idle[i], query, size);
         tcp_expect(idle[i], N1_ANSWER);
     }
-    const int lowest = dup(newcomer); /* of those that are free */
+    const int lowest = dup(newcomer); /* the lowest free descriptor */
 
     assert_true(lowest >= 0);
     (void)close(lowest);
@@ -501,7 +506,7 @@ static void *flood(void *argument)
     const size_t size = dns_fixture_query("many.service.consul A", 0, query, sizeof(query));
 
     while (!atomic_load(&flood_over)) {
-        (void)send(fd, query, size, MSG_DONTWAIT); /* Losses are part of it. */
+        (void)send(fd, query, size, MSG_DONTWAIT); /* Dropped datagrams are expected. */
     }
     return NULL;
 }
@@ -532,8 +537,9 @@ static void a_flood_stops_neither_tcp_nor_the_end(void **state)
     (void)close(fd);
 }
 
-/* "::" is every address of this machine, IPv4's too, as it is for HTTP and with Consul; the answer
- * leaves from the address that was asked. Where IPv4 addresses are named, those are meant. */
+/* The address "::" includes all IPv4 addresses, as it does for HTTP and in Consul. A response is
+ * sent from the address that received the query. If IPv4 addresses are also configured, "::" covers
+ * only IPv6. */
 static void the_wildcard_of_ipv6_takes_ipv4_too(void **state)
 {
     struct errmsg err = {""};
@@ -550,7 +556,7 @@ static void the_wildcard_of_ipv6_takes_ipv4_too(void **state)
         options.addresses[1] = count == 2 ? "127.0.0.1" : NULL;
         options.address_count = count;
         if (dns_server_start(&options, &server, &err) != 0) {
-            skip(); /* no IPv6 here */
+            skip(); /* This machine has no IPv6. */
         }
         const int fd = client_open(SOCK_STREAM);
 
@@ -583,12 +589,13 @@ static void a_taken_port_is_an_error_that_names_the_address(void **state)
     dns_server_stop(NULL);
 }
 
-/* Symptom: of two servers that were started on any port each answered half of what the other was
- * asked. Cause: with SO_REUSEPORT the kernel may choose a port that another program of the same
- * user has. */
+/* Regression test: two servers that were started with port 0 each received half of the other's
+ * queries. With SO_REUSEPORT, the kernel may pick a port that another process of the same user has
+ * already bound. */
 static void any_port_is_one_that_nobody_has(void **state)
 {
-    enum { OTHERS = 200, STARTS = 300 }; /* By chance they met in nearly all runs. */
+    /* These numbers produced a collision in nearly every run before the fix. */
+    enum { OTHERS = 200, STARTS = 300 };
     struct errmsg err = {""};
     const struct dns_options options = {.store = fixture.store,
                                         .config = &fixture.config,

@@ -1,5 +1,6 @@
-/* What c-ares is trusted with, and what it must not do by itself: datagrams of any size, failing
- * codes, truncation, streams that break, time-outs, want of descriptors and memory. */
+/* Tests the use of c-ares for queries to recursors, including that its own retry, caching and
+ * rewriting features stay disabled. Covers datagram sizes, error codes, truncation, broken TCP
+ * connections, timeouts, and running out of descriptors or memory. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -24,7 +25,7 @@ static void ask_and_answer(const char *question, const char *expected)
     expect(fd, expected);
 }
 
-/* From the next question on. */
+/* Sets the recursor timeout for subsequent queries. */
 static void set_timeout(uint32_t timeout_ms)
 {
     struct dns_config config = fixture.config;
@@ -107,7 +108,8 @@ static void datagrams_of_any_size_are_passed_on_whole(void **state)
         const int fd = ask(WWW, 65535);
 
         upstream_receive(0, &query);
-        for (size_t at = 0; at < sizeof(tail); at++) { /* bytes that mean nothing to anybody */
+        /* Fill the answer section with arbitrary bytes. */
+        for (size_t at = 0; at < sizeof(tail); at++) {
             tail[at] = (char)(at * 7 + i);
         }
         const size_t size =
@@ -121,7 +123,7 @@ static void datagrams_of_any_size_are_passed_on_whole(void **state)
     }
 }
 
-/* c-ares, left alone, asks over TCP what has more than 512 bytes. */
+/* By default, c-ares switches to TCP for a query of more than 512 bytes. */
 static void questions_of_any_size_stay_on_their_transport(void **state)
 {
     uint8_t asked[DNS_UDP_QUERY_BYTES_MAX] = {0};
@@ -135,9 +137,9 @@ static void questions_of_any_size_stay_on_their_transport(void **state)
         const size_t padding = size - start;
         const int fd = client_open(SOCK_DGRAM);
 
-        asked[start - 2] = (uint8_t)(padding >> 8); /* OPT's data */
+        asked[start - 2] = (uint8_t)(padding >> 8); /* length of the OPT record's data */
         asked[start - 1] = (uint8_t)padding;
-        asked[start + 1] = 12; /* an option: padding */
+        asked[start + 1] = 12; /* option code 12, padding */
         asked[start + 2] = (uint8_t)((padding - 4) >> 8);
         asked[start + 3] = (uint8_t)(padding - 4);
         assert_int_equal(send(fd, asked, size, 0), size);
@@ -148,7 +150,8 @@ static void questions_of_any_size_stay_on_their_transport(void **state)
     }
 }
 
-/* An old server that knows no EDNS: the next one is asked the same. */
+/* An old recursor without EDNS support responds with FORMERR. The server must send the same query
+ * to the next recursor instead of retrying without EDNS. */
 static void a_format_error_is_not_answered_with_another_question(void **state)
 {
     (void)state;
@@ -162,7 +165,7 @@ static void a_format_error_is_not_answered_with_another_question(void **state)
         size_t size = upstream_compose(&first, DNS_FORMERR, 0, SLICE_EMPTY, out);
 
         if (edns == 1) {
-            size -= 11; /* OPT */
+            size -= 11; /* Remove the OPT record. */
             out[11] = 0;
         }
         upstream_send(recursors[0], &first, out, size);
@@ -185,13 +188,14 @@ static void a_failure_without_its_question_leads_to_the_next(void **state)
 
     upstream_receive(0, &query);
     (void)upstream_compose(&query, DNS_SERVFAIL, 0, SLICE_EMPTY, out);
-    out[5] = 0; /* questions */
+    out[5] = 0; /* Set the question count to 0. */
     upstream_send(recursors[0], &query, out, DNS_HEADER_BYTES);
     upstream_answer(1, 0, 1, a_record);
     expect(fd, WWW_ANSWER);
 }
 
-/* As its question ends before type and class, which then are zero, so may the answer's. */
+/* The query ends before its type and class, which then count as zero. A response with a type and
+ * class of zero must match it. */
 static void an_answer_to_half_a_question_is_taken(void **state)
 {
     uint8_t out[DNS_UDP_BYTES_DEFAULT];
@@ -242,7 +246,8 @@ static void truncated_host_names_are_asked_for_over_tcp(void **state)
     (void)close(upstream);
 }
 
-/* Refused, or closed, or silent: what came over UDP is good as far as it goes. */
+/* If the retry over TCP is refused, is closed or times out, the server uses the records from the
+ * truncated UDP response. */
 static void truncated_host_names_are_better_than_none(void **state)
 {
     (void)state;
@@ -276,7 +281,7 @@ static void streams_that_break_lead_to_the_next(void **state)
     for (unsigned i = 0; i < 5; i++) {
         struct upstream_query query;
 
-        if (i == 1) { /* Before it, the first one refuses. */
+        if (i == 1) { /* In the round before, the first recursor refused the connection. */
             assert_int_equal(listen(listeners[0], 4), 0);
         } else if (i == 4) {
             set_timeout(TIMEOUT_MIDDLE_MS);
@@ -285,18 +290,18 @@ static void streams_that_break_lead_to_the_next(void **state)
         const int first = i == 0 ? -1 : upstream_accept(0);
 
         switch (i) {
-        case 1: /* It closes with the question unread. */
+        case 1: /* The recursor closes the connection without reading the query. */
             (void)close(first);
             break;
-        case 2: /* In the middle of an answer. */
+        case 2: /* The recursor closes the connection in the middle of a response. */
             upstream_receive_tcp(first, &query);
             assert_int_equal(send(first, "\0\x40xx", 4, 0), 4);
             (void)close(first);
             break;
-        case 3: /* A failing code. */
+        case 3: /* The recursor responds with an error code. */
             upstream_answer_tcp(first, DNS_REFUSED, 0, SLICE_EMPTY);
             break;
-        default: /* Silence. */
+        default: /* The recursor never responds. */
             break;
         }
         const int second = upstream_accept(1);
@@ -318,7 +323,8 @@ static uint32_t random_below(uint32_t limit)
     return (random_state >> 8) % limit;
 }
 
-/* Changes some bytes, most times behind the question, and the size. */
+/* Corrupts a few random bytes, mostly in the second half of the message. Returns a new, random size
+ * for it. */
 static size_t upstream_spoil(uint8_t *bytes, size_t size, size_t room)
 {
     const uint32_t changes = random_below(6);
@@ -385,7 +391,7 @@ static void whatever_streams_bring_clients_have_an_answer(void **state)
             upstream_spoil(out + DNS_FRAME_BYTES, size, DNS_UDP_BYTES_DEFAULT) + DNS_FRAME_BYTES;
 
         assert_int_equal(send(upstream, out, spoilt, MSG_NOSIGNAL), spoilt);
-        (void)shutdown(upstream, SHUT_WR); /* We may have closed it already. */
+        (void)shutdown(upstream, SHUT_WR); /* The server may have closed it already. */
         wait_readable(fd);
         assert_int_equal(recv(fd, head, sizeof(head), MSG_WAITALL), sizeof(head));
         (void)close(fd);
@@ -412,10 +418,11 @@ static void channels_used_again_have_new_ports(void **state)
         equal += i > 0 && (queries[i].from.sin_port == queries[i - 1].from.sin_port ||
                            memcmp(queries[i].bytes, queries[i - 1].bytes, 2) == 0);
     }
-    assert_in_range(equal, 0, 3); /* by chance: 28000^-4 */
+    assert_in_range(equal, 0, 3); /* Four chance repeats have a probability of about 28000^-4. */
 }
 
-/* Of all kinds, more at once than channels are kept. */
+/* Mixes UDP, TCP and host name lookups, with more concurrent queries than the pool of idle channels
+ * holds. */
 static void many_questions_of_all_kinds_are_answered(void **state)
 {
     enum { MANY = DNS_CHANNELS_IDLE_MAX + 36 };
@@ -461,8 +468,9 @@ static int free_descriptor(void)
     return fd;
 }
 
-/* More questions than channels are kept; the last one's place then asks over TCP, with the very
- * descriptor that it had for UDP. */
+/* Sends more UDP queries than the pool of idle channels holds. The slot of the last one is then
+ * reused for a TCP query, whose socket gets the same descriptor number as the earlier UDP
+ * socket. */
 static void streams_are_no_datagrams_with_the_descriptor_of_one(void **state)
 {
     enum { QUESTIONS = DNS_CHANNELS_IDLE_MAX + 1, FILLERS_MAX = 4 * QUESTIONS };
@@ -493,7 +501,7 @@ static void streams_are_no_datagrams_with_the_descriptor_of_one(void **state)
     }
     const int client = ask_tcp("n1.node.consul A");
 
-    wait_readable(client); /* It has been accepted. */
+    wait_readable(client); /* The server has now accepted the connection. */
     assert_true(recv(client, message, sizeof(message), 0) > 0);
     while (free_descriptor() < descriptor) {
         assert_true(filler_count < FILLERS_MAX);
@@ -541,7 +549,8 @@ static uint64_t monotonic_ms(void)
     return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
 }
 
-/* Left alone, c-ares 1.34 waits 5 s at most, and 0.25 s after three fast responses. */
+/* By default, c-ares 1.34 caps the timeout at 5 s, and lowers it to 0.25 s after three fast
+ * responses. */
 static void the_timeout_is_neither_capped_nor_adapted(void **state)
 {
     enum { TIMEOUT_MS = 5500 };
@@ -566,7 +575,7 @@ static void the_timeout_is_neither_capped_nor_adapted(void **state)
     assert_true(is_silent(recursors[0]));
 }
 
-/* Left alone, c-ares 1.34 caches records for their TTL and empty responses for an hour. */
+/* By default, c-ares 1.34 caches records for their TTL and empty responses for an hour. */
 static void responses_are_not_cached(void **state)
 {
     (void)state;
@@ -617,7 +626,7 @@ static void messages_pass_over_tcp_unchanged_even_byte_by_byte(void **state)
         assert_true(at > 3 || is_silent(fd)); /* Lets the first bytes arrive separately. */
         assert_int_equal(send(upstream, out + at, 1, 0), 1);
     }
-    memcpy(out, framed, DNS_FRAME_BYTES + 2); /* The client gets its own id back. */
+    memcpy(out, framed, DNS_FRAME_BYTES + 2); /* The client gets its own query ID back. */
     wait_readable(fd);
     assert_int_equal(recv(fd, message, size, MSG_WAITALL), size);
     assert_memory_equal(message, out, size);
@@ -625,7 +634,7 @@ static void messages_pass_over_tcp_unchanged_even_byte_by_byte(void **state)
     (void)close(fd);
 }
 
-/* What resolver libraries look at. */
+/* Resolver libraries read these environment variables, but they must not affect the server. */
 static void the_environment_changes_nothing(void **state)
 {
     struct upstream_query query;
@@ -669,7 +678,7 @@ static void want_of_descriptors_is_a_failure_for_now(void **state)
     ask_and_answer(WWW, WWW_ANSWER);
 }
 
-/* --- memory --- */
+/* --- allocation failures --- */
 
 static atomic_long allocations_left;
 
@@ -683,7 +692,8 @@ static void *scarce_realloc(void *data, size_t size)
     return atomic_fetch_sub(&allocations_left, 1) > 0 ? realloc(data, size) : NULL;
 }
 
-/* Each of what c-ares allocates fails once, and from then on; the client always gets an answer. */
+/* Makes all allocations in c-ares fail from the Nth one on, for each N. The client must always get
+ * a response. */
 static void want_of_memory_is_a_failure_for_now(void **state)
 {
     long count = 0;
@@ -707,7 +717,7 @@ static void want_of_memory_is_a_failure_for_now(void **state)
             expect(fd, WWW_ANSWER);
             enough = atomic_load(&allocations_left) >= 0;
         }
-        dns_server_stop(server); /* so that the next one makes a channel, too */
+        dns_server_stop(server); /* Restart, so that the next query also has to create a channel. */
         start_with(1, TIMEOUT_LONG_MS);
     }
     assert_in_range(count, 5, 500); /* c-ares 1.34 makes about 170 allocations. */

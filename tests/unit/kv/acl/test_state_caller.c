@@ -1,4 +1,4 @@
-/* What callers may: random rules, against a model. */
+/* Tests ACL authorization by comparing caller_may with a simple model on random rules. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -39,7 +39,8 @@ static struct rule draw_rule(void)
     return rule;
 }
 
-/* The notes' sentences, rule by rule. */
+/* The reference model. It applies the ACL matching rules literally, by examining every rule in
+ * turn. */
 static bool model_may(const struct rule *rules, bool allow, const struct rule *asked)
 {
     const bool tree = asked->access == ACCESS_WRITE_TREE;

@@ -1,5 +1,5 @@
-/* Buffers, readers, lists of strings, uuids and error texts: what everything stored or sent is made
- * of. */
+/* Tests the basic types from which stored and transmitted data is built: buffers, readers, string
+ * lists, UUIDs and error messages. */
 
 #include <errno.h>
 #include <setjmp.h>
@@ -41,7 +41,7 @@ static void numbers_and_strings_come_back(void **state)
     buffer_deinit(&buffer);
 }
 
-/* The order of bytes is part of the log's and the snapshot's format. */
+/* The byte order is part of the log and snapshot formats. */
 static void numbers_are_little_endian(void **state)
 {
     struct buffer buffer = {0};
@@ -52,7 +52,8 @@ static void numbers_are_little_endian(void **state)
     buffer_deinit(&buffer);
 }
 
-/* Cut at every byte, a record must fail to decode, and never be read past its end (ASan looks). */
+/* A record that is truncated at any byte must fail to decode. AddressSanitizer checks that the
+ * reader never reads past its end. */
 static void a_cut_record_fails_at_every_length(void **state)
 {
     struct buffer buffer = {0};
@@ -140,7 +141,8 @@ static void lists_are_iterated_and_searched(void **state)
     buffer_deinit(&buffer);
 }
 
-/* An encoder writes on after a failure and looks once. */
+/* The failure flag is sticky, so that an encoder can keep writing and check for failure once at the
+ * end. */
 static void a_failure_sticks_until_cleared(void **state)
 {
     struct buffer buffer = {0};
@@ -161,7 +163,7 @@ static void a_failure_sticks_until_cleared(void **state)
 static void uuids_are_read_and_written(void **state)
 {
     static const struct {
-        const char *name, *text, *expected; /* expected NULL: refused */
+        const char *name, *text, *expected; /* `expected` is NULL if the text must be rejected */
     } cases[] = {
         {"lower", "33830355-ad1d-fc51-02e3-23908b0b2784", "33830355-ad1d-fc51-02e3-23908b0b2784"},
         {"upper", "ABCDEF01-2345-6789-ABCD-EF0123456789", "abcdef01-2345-6789-abcd-ef0123456789"},

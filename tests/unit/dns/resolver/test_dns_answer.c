@@ -24,7 +24,6 @@ static const struct dns_fixture_entry entries[] = {
      .check = "passing"},
     {.node = "Under_Score", .address = "10.0.0.2", .service = "consul", .port = 8300},
     /* The check refers to the instance ID as "Cased-1", which differs in case from "cased-1". */
-     * "cased-1". */
     {.node = "n20",
      .address = "10.0.0.20",
      .service = "cased",

@@ -44,7 +44,9 @@ static void done(void *arg, int status, int timeouts, unsigned char *answer, int
 int main(int argc, char **argv)
 {
     ares_channel channel;
-    if (argc != 3 || ares_library_init(ARES_LIB_INIT_ALL) != 0 || ares_init(&channel) != 0 ||
+    struct ares_options no_edns = {.flags = 0}; /* Newer versions use EDNS by default. */
+    if (argc != 3 || ares_library_init(ARES_LIB_INIT_ALL) != 0 ||
+        ares_init_options(&channel, &no_edns, ARES_OPT_FLAGS) != 0 ||
         ares_set_servers_ports_csv(channel, argv[1]) != 0) return 2;
     ares_query(channel, argv[2], 1, 33, done, NULL);
     for (;;) {
@@ -275,6 +277,13 @@ def resolv_conf(address):
                                    "sh", conf.name, *command)
 
 
+def wide_addresses_through_dnsmasq():
+    """How many addresses of the service "wide" a client without EDNS gets. Proconsul sends such a client three. Since
+    version 2.91 dnsmasq adds EDNS to the query, truncates the response itself, and the client retries over TCP."""
+    version = re.search(r"version (\d+)\.(\d+)", run("dnsmasq", "--version")).groups()
+    return WIDE if tuple(map(int, version)) >= (2, 91) else 3
+
+
 def test_glibc_through_dnsmasq_follows_the_master(server):
     need_mounts()
     address = server.address.rpartition(".")[0] + ".53"
@@ -283,9 +292,8 @@ def test_glibc_through_dnsmasq_follows_the_master(server):
             set_master(server, master)
             text = run_here("getent", "ahostsv4", MASTER)
             assert {line.split()[0] for line in text.splitlines()} == {master}
-        # Without EDNS three addresses of a hundred; glibc sorts them and takes them all.
         text = run_here("getent", "ahostsv4", "wide.service.consul")
-        assert len({line.split()[0] for line in text.splitlines()}) == 3
+        assert len({line.split()[0] for line in text.splitlines()}) == wide_addresses_through_dnsmasq()
 
 
 @pytest.fixture(name="musl", scope="module")
@@ -305,7 +313,8 @@ def test_musl_through_dnsmasq_follows_the_master(server, musl):
         for master in ("10.8.3.3", "10.8.3.4"):
             set_master(server, master)
             assert run_here(musl, MASTER).split() == [master]
-        assert len(set(run_here(musl, "wide.service.consul").split())) == 3
+        # musl returns at most 48 addresses.
+        assert len(set(run_here(musl, "wide.service.consul").split())) == min(wide_addresses_through_dnsmasq(), 48)
 
 
 def test_resolvers_of_the_c_libraries_ask_us_directly(musl):

@@ -100,6 +100,18 @@ policy.add(policy.all(policy.FORWARD('%(nobody)s')))
 setSecurityPollSuffix('')
 %(one)s"""}),
 }
+# PowerDNS Recursor 5 reads YAML, which is the third block on the page.
+POWERDNS_5_FILES = {"recursor.d/consul.yml": "%(three)s", "recursor.yml": """
+incoming: {listen: ["127.0.0.1:%(port)d"]}
+dnssec: {validation: validate}
+recursor:
+  include_dir: %(folder)s/recursor.d
+  socket_dir: %(folder)s
+  forward_zones: [{zone: ".", forwarders: ["%(nobody)s"]}]
+  hint_file: "no"
+  security_poll_suffix: ""
+  threads: 1
+"""}
 PROXIES = {
     "HAProxy": ("haproxy -db -f %(folder)s/conf", """global
     maxconn 100
@@ -137,6 +149,7 @@ def blocks(name, cluster):
 def write_files(folder, files, values):
     os.chmod(folder, 0o755)
     for name, text in files.items():
+        os.makedirs(os.path.dirname(os.path.join(folder, name)), exist_ok=True)
         with open(os.path.join(folder, name), "w", encoding="utf-8") as file:
             file.write(text % values)
 
@@ -145,9 +158,11 @@ def write_files(folder, files, values):
 def resolver(name, cluster):
     """Runs the program; yields its port on 127.0.0.1."""
     command, files = RESOLVERS[name]
-    one, two = (blocks(name, cluster) + [""])[:2]
+    if name == "PowerDNS Recursor" and not run("dpkg-query", "-Wf", "${Version}", "pdns-recursor").startswith("4."):
+        files = POWERDNS_5_FILES
+    one, two, three = (blocks(name, cluster) + ["", ""])[:3]
     with tempfile.TemporaryDirectory() as folder:
-        values = {"folder": folder, "port": free_port(), "nobody": cluster.network + "9", "one": one, "two": two}
+        values = {"folder": folder, "port": free_port(), "nobody": cluster.network + "9", "one": one, "two": two, "three": three}
         write_files(folder, files, values)
         if name == "systemd-resolved":
             need_mounts()

@@ -3,7 +3,8 @@ import logging
 import time
 
 import pytest
-from patroni.dcs.consul import Consul, ConsulError
+from patroni.dcs import get_dcs
+from patroni.dcs.consul import ConsulError
 
 from cluster import HTTP_PORT, Cluster, wait_for
 from patroni_nodes import SCOPE, Group, Inserter
@@ -30,8 +31,8 @@ def test_patroni_takes_the_shortest_ttl_when_its_own_is_refused(caplog):
         server = cluster.wait_leader()
         cluster.wait_members()
         # Half of a ttl of 15 s is asked for, less than the 10 s of session_ttl_min.
-        dcs = Consul({"host": "%s:%d" % (server.address, HTTP_PORT), "scope": SCOPE, "namespace": "/service/",
-                      "name": "pg1", "ttl": 15, "loop_wait": 5, "retry_timeout": 10, "patronictl": True})
+        dcs = get_dcs({"consul": {"host": "%s:%d" % (server.address, HTTP_PORT)}, "scope": SCOPE, "namespace": "/service/",
+                       "name": "pg1", "ttl": 15, "loop_wait": 5, "retry_timeout": 10, "patronictl": True})
         with caplog.at_level(logging.WARNING):
             with pytest.raises(ConsulError):
                 dcs.refresh_session()

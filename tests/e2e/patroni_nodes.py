@@ -1,4 +1,5 @@
 """Real Patroni, PostgreSQL, dnsmasq and PgBouncer around a cluster of servers."""
+import http.client
 import json
 import os
 import pwd
@@ -145,6 +146,15 @@ class Node:
         finally:
             connection.close()
 
+    def has_synchronous_standby(self):
+        """Whether Patroni has recorded one. It does so one cycle after PostgreSQL, and promotes no other standby."""
+        connection = http.client.HTTPConnection(self.address, REST_PORT, timeout=10)
+        try:
+            connection.request("GET", "/cluster")
+            return any(member["role"] == "sync_standby" for member in json.load(connection.getresponse()).get("members", []))
+        finally:
+            connection.close()
+
     def timeline(self):
         with self.connect(30) as connection, connection.cursor() as cursor:
             cursor.execute("SELECT timeline_id FROM pg_control_checkpoint()")
@@ -250,7 +260,7 @@ logfile = %s/pgbouncer.log
             with primary.connect() as connection, connection.cursor() as cursor:
                 cursor.execute("SELECT sync_state FROM pg_stat_replication WHERE state = 'streaming'")
                 states = [row[0] for row in cursor.fetchall()]
-                return len(states) >= count and "sync" in states
+                return len(states) >= count and "sync" in states and primary.has_synchronous_standby()
         return wait_for("%d replicas" % count, streaming_or_false(streaming), seconds)
 
     def resolve(self, name="master.patroni.service.consul", server=None):

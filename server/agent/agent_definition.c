@@ -18,9 +18,7 @@ enum {
 };
 
 #define CHECK_FIELD(name, type, member)                                                            \
-    {                                                                                              \
-        (name), (type), offsetof(struct agent_check_definition, member)                            \
-    }
+    {(name), (type), offsetof(struct agent_check_definition, member)}
 
 /* Fields from later Consul versions are accepted and ignored, so that newer clients can register.
  * agent_definition_refuse_kinds() rejects those that would change what the check does. */

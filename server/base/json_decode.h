@@ -37,10 +37,7 @@ struct json_field {
 };
 
 /* End a table with this entry to ignore unknown members. */
-#define JSON_FIELD_OTHERS                                                                          \
-    {                                                                                              \
-        NULL, JSON_FIELD_ANY, 0                                                                    \
-    }
+#define JSON_FIELD_OTHERS {NULL, JSON_FIELD_ANY, 0}
 
 /* Decodes `value` into the struct `out`, which the caller has initialized with defaults. Stored
  * slices and pointers borrow from `value`. `type_name` is the Go type to name in error messages,

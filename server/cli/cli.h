@@ -38,10 +38,7 @@ struct cli_option {
 };
 
 /* The -format option of commands that print a table or a record. See cli_wants_json(). */
-#define CLI_FORMAT                                                                                 \
-    {                                                                                              \
-        "format", CLI_OUTPUT, NULL, "Output format. Default: pretty."                              \
-    }
+#define CLI_FORMAT {"format", CLI_OUTPUT, NULL, "Output format. Default: pretty."}
 
 /* Returns the placeholder that the help shows for a value of this kind, as a static string. The
  * string is empty for CLI_SWITCH. */

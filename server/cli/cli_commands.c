@@ -2,10 +2,7 @@
 
 #include "server/cli/cli.h"
 
-#define CLI_END                                                                                    \
-    {                                                                                              \
-        0                                                                                          \
-    }
+#define CLI_END {0}
 
 static const struct cli_option table_options[] = {CLI_FORMAT, CLI_END};
 

@@ -9,10 +9,7 @@
 
 #include "server/config/config_internal.h"
 
-#define FLAG(name, path, help)                                                                     \
-    {                                                                                              \
-        name, path, help                                                                           \
-    }
+#define FLAG(name, path, help) {name, path, help}
 
 const struct config_flag config_flag_table[] = {
     FLAG("advertise", "advertise_addr", "Address to advertise to the other agents."),

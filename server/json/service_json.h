@@ -42,10 +42,11 @@ struct service_json {
 };
 
 #define SERVICE_JSON_EMPTY                                                                         \
-    {                                                                                              \
-        .kind = SLICE_EMPTY, .id = SLICE_EMPTY, .name = SLICE_EMPTY, .address = SLICE_EMPTY,       \
-        .socket_path = SLICE_EMPTY                                                                 \
-    }
+    {.kind = SLICE_EMPTY,                                                                          \
+     .id = SLICE_EMPTY,                                                                            \
+     .name = SLICE_EMPTY,                                                                          \
+     .address = SLICE_EMPTY,                                                                       \
+     .socket_path = SLICE_EMPTY}
 
 /* Expands to the json_decode() table entries for a struct `type` whose field `member` is a struct
  * service_json. `name_text` is the JSON key of the service's name. */

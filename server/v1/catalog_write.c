@@ -36,14 +36,10 @@ struct register_request {
  * catalog_refuse_elsewhere rejects any other. */
 #define CATALOG_ELSEWHERE_FIELDS                                                                   \
     {"Namespace", JSON_FIELD_ANY, 0}, {"Partition", JSON_FIELD_ANY, 0},                            \
-    {                                                                                              \
-        "PeerName", JSON_FIELD_ANY, 0                                                              \
-    }
+        {"PeerName", JSON_FIELD_ANY, 0}
 
 #define REGISTER_FIELD(name, type, member)                                                         \
-    {                                                                                              \
-        (name), (type), offsetof(struct register_request, member)                                  \
-    }
+    {(name), (type), offsetof(struct register_request, member)}
 static const struct json_field register_fields[] = {
     REGISTER_FIELD("Datacenter", JSON_FIELD_STRING, datacenter),
     REGISTER_FIELD("ID", JSON_FIELD_STRING, id),
@@ -87,10 +83,7 @@ struct check_request {
     int64_t modify_index;
 };
 
-#define CHECK_FIELD(name, type, member)                                                            \
-    {                                                                                              \
-        (name), (type), offsetof(struct check_request, member)                                     \
-    }
+#define CHECK_FIELD(name, type, member) {(name), (type), offsetof(struct check_request, member)}
 static const struct json_field check_fields[] = {
     CHECK_FIELD("Node", JSON_FIELD_STRING, node),
     CHECK_FIELD("CheckID", JSON_FIELD_STRING, id),
@@ -140,9 +133,7 @@ struct definition_request {
 #define DEFINITION_NOT_GIVEN INT64_MIN
 
 #define DEFINITION_FIELD(name, type, member)                                                       \
-    {                                                                                              \
-        (name), (type), offsetof(struct definition_request, member)                                \
-    }
+    {(name), (type), offsetof(struct definition_request, member)}
 #define DEFINITION_COMMON_FIELDS                                                                   \
     DEFINITION_FIELD("HTTP", JSON_FIELD_STRING, http),                                             \
         DEFINITION_FIELD("TLSSkipVerify", JSON_FIELD_BOOL, tls_skip_verify),                       \

@@ -197,10 +197,7 @@ struct autopilot_body {
     struct slice upgrade_version_tag;
 };
 
-#define AUTOPILOT_FIELD(name, type, member)                                                        \
-    {                                                                                              \
-        name, type, offsetof(struct autopilot_body, member)                                        \
-    }
+#define AUTOPILOT_FIELD(name, type, member) {name, type, offsetof(struct autopilot_body, member)}
 
 static const struct json_field autopilot_fields[] = {
     AUTOPILOT_FIELD("CleanupDeadServers", JSON_FIELD_BOOL, cleanup_dead_servers),

@@ -96,10 +96,8 @@ enum {
 };
 
 #define MISSING(path)                                                                              \
-    {                                                                                              \
-        (path), GET | PUT | POST | HTTP_METHOD_DELETE, "OPTIONS,GET,PUT,POST,DELETE",              \
-            RESOURCE_OPERATOR, .handler = misc_not_supported                                       \
-    }
+    {(path), GET | PUT | POST | HTTP_METHOD_DELETE, "OPTIONS,GET,PUT,POST,DELETE",                 \
+     RESOURCE_OPERATOR, .handler = misc_not_supported}
 
 const struct http_route v1_routes_misc[] = {
     {"/debug/pprof/", GET, "OPTIONS,GET", RESOURCE_OPERATOR, HTTP_JUDGE_ALL,

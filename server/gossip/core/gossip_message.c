@@ -13,9 +13,7 @@ struct field {
 };
 
 #define FIELD(text, kind, member)                                                                  \
-    {                                                                                              \
-        {text, sizeof(text) - 1}, FIELD_##kind, offsetof(struct message, member)                   \
-    }
+    {{text, sizeof(text) - 1}, FIELD_##kind, offsetof(struct message, member)}
 
 /* This table must stay sorted by name, because field_find() uses binary search. */
 static const struct field fields[] = {

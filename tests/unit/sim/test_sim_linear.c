@@ -29,7 +29,9 @@ struct step {
 
 #define CALL(operation, kind_, ...)                                                                \
     {                                                                                              \
-        .what = 'c', .name = (operation), .call = {.kind = (kind_), .key = KEY, __VA_ARGS__},      \
+        .what = 'c',                                                                               \
+        .name = (operation),                                                                       \
+        .call = {.kind = (kind_), .key = KEY, __VA_ARGS__},                                        \
     }
 #define READ(operation) CALL(operation, SIM_LINEAR_READ, .value = 0)
 #define WRITE(operation, to) CALL(operation, SIM_LINEAR_WRITE, .value = (to))
@@ -47,10 +49,7 @@ struct step {
     {                                                                                              \
         .what = 'r', .name = (operation), .answer = {.done = true, .index = (index_) }             \
     }
-#define REFUSED(operation)                                                                         \
-    {                                                                                              \
-        .what = 'r', .name = (operation)                                                           \
-    }
+#define REFUSED(operation) {.what = 'r', .name = (operation)}
 #define SAW(operation, value_, index_)                                                             \
     {                                                                                              \
         .what = 'r', .name = (operation), .answer = {                                              \
@@ -59,14 +58,8 @@ struct step {
             .index = (index_)                                                                      \
         }                                                                                          \
     }
-#define ABSENT(operation)                                                                          \
-    {                                                                                              \
-        .what = 'r', .name = (operation)                                                           \
-    }
-#define DROP(operation)                                                                            \
-    {                                                                                              \
-        .what = 'd', .name = (operation)                                                           \
-    }
+#define ABSENT(operation) {.what = 'r', .name = (operation)}
+#define DROP(operation) {.what = 'd', .name = (operation)}
 
 struct written {
     const char *name;

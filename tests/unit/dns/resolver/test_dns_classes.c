@@ -12,10 +12,7 @@
 #include "dns/resolver/dns_resolver.h"
 #include "tests/unit/support/dns_fixture.h"
 
-#define BYTES(text)                                                                                \
-    {                                                                                              \
-        (text), sizeof(text) - 1                                                                   \
-    }
+#define BYTES(text) {(text), sizeof(text) - 1}
 #define SIXTY_THREE "aaaaaaaaaabbbbbbbbbbccccccccccddddddddddeeeeeeeeeeffffffffffggg"
 
 /* The number of instances of each of four test services. */

@@ -192,7 +192,8 @@ static void little_may_follow_the_end(void **state)
     assert_int_equal(open_bytes(buffer_slice(&packed), fixture.dir, 1 << 20, &archive, &err), 0);
     archive_free(archive);
     pack_with_tail(buffer_slice(&bytes), 4 << 20, &packed);
-    refused(fixture.dir, buffer_slice(&packed), 1 << 20, "too much data after the end of the archive");
+    refused(fixture.dir, buffer_slice(&packed), 1 << 20,
+            "too much data after the end of the archive");
     buffer_deinit(&packed);
     buffer_deinit(&bytes);
     fixture_close(&fixture);

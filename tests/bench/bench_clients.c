@@ -1,9 +1,18 @@
-/* HTTP clients that each ask again as soon as they have an answer. They take a third of the CPU of
- * wrk with a script, which on a small machine takes as much as the leader.
- *   bench_clients ADDRESS PORT CLIENTS MILLISECONDS WORK COUNT STRIDE
- * WORK is put, get or flap, of COUNT keys or nodes, STRIDE apart from one request to the next; or
- * locks, a lock's life: session, acquire, renew, release, destroy. Prints how many were completed,
- * in how many microseconds, and the median request's. Any refusal ends it with status 1. */
+/* An HTTP load generator in which each client sends its next request as soon as it has a response.
+ * It needs a third of the CPU time of wrk with a script. That matters on a small machine, where wrk
+ * uses as much CPU as the leader.
+ *
+ *     bench_clients ADDRESS PORT CLIENTS MILLISECONDS WORK COUNT STRIDE
+ *
+ * WORK is one of:
+ * - put, get: writes or reads COUNT keys.
+ * - flap: changes the status of a check on COUNT nodes.
+ * - locks: creates a session, acquires a lock, renews the session, releases the lock and destroys
+ *   the session. These five requests count as one operation.
+ * The key or node number advances by STRIDE with each request.
+ *
+ * Prints the number of completed operations, the elapsed time and the median request latency, with
+ * both times in microseconds. Exits with status 1 if any request fails. */
 
 #include <arpa/inet.h>
 #include <err.h>
@@ -25,7 +34,7 @@ struct client {
     char session[ID_BYTES + 1];
 };
 
-static char work; /* its first letter */
+static char work; /* first letter of the WORK argument */
 static long count, stride, asked;
 static long latencies[LATENCY_US_MAX + 1];
 
@@ -69,7 +78,8 @@ static void client_ask(struct client *client)
     }
 }
 
-/* On loopback so short an answer comes in one piece. True: the work is complete. */
+/* Reads one response, and returns true if it completes an operation. On loopback, a response this
+ * short arrives in a single read. */
 static bool client_hear(struct client *client)
 {
     char answer[2048];

@@ -1,6 +1,7 @@
-/* The least that a DNS server can do: it sends each datagram back, marked as an answer, in batches
- * as large as ours.
- *   bench_echo ADDRESS PORT */
+/* A baseline for the DNS benchmarks that does the least work possible. It sends each datagram back
+ * with the response flag set, using the same batch size as Proconsul's DNS server.
+ *
+ *     bench_echo ADDRESS PORT */
 
 #include <arpa/inet.h>
 #include <err.h>

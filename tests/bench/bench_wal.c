@@ -1,20 +1,24 @@
-/* The log against the disk beneath it: megabytes and records per second for writes of 1, 16 and
- * 256 entries, beside a bare pwrite and fdatasync of the same bytes, taking turns on the same disk
- * in the same run. Each figure is the median of the rounds; a round is short, so that what else the
- * disk has to do meets both.
+/* Compares the write-ahead log with raw pwrite and fdatasync calls for the same bytes on the same
+ * disk. Reports megabytes and records per second for writes of 1, 16 and 256 entries. Each figure
+ * is the median over all rounds. The log and the raw writes alternate in short rounds, so that
+ * other disk activity affects both equally.
  *
- *   bench_wal [directory] [entry bytes] [rounds]
+ *     bench_wal [directory] [entry bytes] [rounds]
  *
- * `one`: the next write only when the one before is durable, as one client at a time sees it, with
- * both changes of thread. `two`: one write waits while the one before is synced, so that each sync
- * has one write, and the writer always work. The bare disk writes the same batches one after the
- * other. `queue`: writes as fast as the log takes them, at most 16 MiB ahead, so that group commit
- * decides the size of the batches; the bare disk writes the same bytes in as many pieces as the log
- * made syncs.
+ * There are three modes:
+ * - `one`: each write starts when the previous one is durable. This is what a single client sees,
+ *   including the handoffs to and from the writer thread.
+ * - `two`: one write waits while the previous one is synced. Each sync covers one write, and the
+ *   writer thread is never idle.
+ * - `queue`: writes are submitted as fast as possible, with up to 16 MiB pending, so group commit
+ *   determines the batch size.
+ * In `one` and `two`, the raw test writes the same batches in sequence. In `queue`, it splits the
+ * same bytes into as many writes as the log made syncs.
  *
- * The bare disk writes to three files: one that grows (append), one that was preallocated, and one
- * that was filled with zeros. What a sync costs besides the data differs: a growing file's size and
- * blocks, or the marks of preallocated blocks as written, go through the file system's journal. */
+ * The raw test uses three files: one that grows by appending, one that is preallocated, and one
+ * that is filled with zeros. They differ in the metadata that a sync must write to the file
+ * system's journal. A growing file needs its size and new blocks recorded, and a preallocated file
+ * needs its blocks marked as written. */
 
 #include <errno.h>
 #include <fcntl.h>
@@ -33,7 +37,7 @@
 enum {
     BENCH_ROUNDS_MAX = 101,
     BENCH_AHEAD_BYTES = 16 * 1024 * 1024,
-    BENCH_RAW_BYTES = 64 * 1024 * 1024, /* as a segment of the log */
+    BENCH_RAW_BYTES = 64 * 1024 * 1024, /* the same size as a log segment */
 };
 
 enum bench_raw_kind { BENCH_RAW_APPEND, BENCH_RAW_ALLOCATED, BENCH_RAW_ZEROED, BENCH_RAW_KINDS };
@@ -46,7 +50,8 @@ struct bench_raw {
 
 struct bench_mode {
     const char *name;
-    size_t ahead; /* writes not yet durable; 0: as many as BENCH_AHEAD_BYTES hold */
+    /* maximum number of pending writes; 0 means as many as fit into BENCH_AHEAD_BYTES */
+    size_t ahead;
 };
 
 struct bench {
@@ -111,7 +116,7 @@ static void bench_wait(struct bench *bench, uint64_t sequence)
     (void)pthread_mutex_unlock(&bench->lock);
 }
 
-/* Waits until the writer has reported something since `durable`. */
+/* Waits until another write has become durable. Returns immediately if none is pending. */
 static void bench_wait_change(struct bench *bench)
 {
     (void)pthread_mutex_lock(&bench->lock);
@@ -139,8 +144,8 @@ static void bench_write(struct bench *bench, size_t count)
     }
 }
 
-/* Seconds for `writes` writes of `count` entries with at most `ahead` writes not yet durable; 0: as
- * many as BENCH_AHEAD_BYTES hold. */
+/* Returns the seconds needed for `writes` writes of `count` entries each. At most `ahead` writes
+ * are pending at a time, or as many as fit into BENCH_AHEAD_BYTES if `ahead` is 0. */
 static double bench_log(struct bench *bench, size_t writes, size_t count, size_t ahead)
 {
     double start = bench_now_s();
@@ -156,7 +161,7 @@ static double bench_log(struct bench *bench, size_t writes, size_t count, size_t
     return bench_now_s() - start;
 }
 
-/* --- the bare disk --- */
+/* --- raw disk writes --- */
 
 static void bench_raw_zero(int fd, const char *path)
 {
@@ -193,7 +198,8 @@ static void bench_raw_open(const struct bench *bench, struct bench_raw *raw)
     raw->end = 0;
 }
 
-/* Seconds to write and sync `bytes` bytes in `pieces` pieces, where the file was left. */
+/* Returns the seconds needed to write `bytes` bytes in `pieces` chunks, with a sync after each.
+ * Continues at the offset where the previous call stopped. */
 static double bench_raw(struct bench *bench, struct bench_raw *raw, size_t bytes, size_t pieces)
 {
     size_t piece = bytes / pieces;
@@ -219,7 +225,7 @@ static double bench_raw(struct bench *bench, struct bench_raw *raw, size_t bytes
     return seconds;
 }
 
-/* --- figures --- */
+/* --- results --- */
 
 static int bench_compare(const void *a, const void *b)
 {
@@ -238,7 +244,8 @@ static void bench_trim(struct bench *bench)
 {
     char message[WAL_ERROR_BYTES_MAX];
 
-    wal_snapshot_synced(bench->wal, bench->next - 2, 1); /* Nobody wants them back. */
+    /* Pretend that a snapshot covers the entries, so that they can be trimmed. */
+    wal_snapshot_synced(bench->wal, bench->next - 2, 1);
     if (wal_trim(bench->wal, bench->next - 1, message) != WAL_OK) {
         bench_die("wal_trim", message);
     }

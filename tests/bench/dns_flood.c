@@ -1,6 +1,9 @@
-/* Sends one question over and over to a DNS server at a fixed rate, whatever comes back:
- *   dns_flood ADDRESS PORT RATE SECONDS NAME
- * Prints how many were sent per second. Built and run by tests/bench/dns_flood. */
+/* Sends the same query to a DNS server at a fixed rate and ignores the responses.
+ *
+ *     dns_flood ADDRESS PORT RATE SECONDS NAME
+ *
+ * Prints the number of queries sent per second. The script tests/bench/dns_flood builds and runs
+ * this program. */
 
 #include <arpa/inet.h>
 #include <stdint.h>
@@ -20,7 +23,7 @@ static double now_s(void)
     return (double)now.tv_sec + (double)now.tv_nsec / 1e9;
 }
 
-/* A question of type A; `name` is trusted. */
+/* Builds an A query for `name` and returns its size. Does not validate `name`. */
 static size_t make_query(const char *name, uint8_t *out)
 {
     size_t size = 12;
@@ -60,7 +63,7 @@ int main(int argc, char **argv)
         messages[i].msg_hdr.msg_iovlen = 1;
     }
     for (size_t i = 0; i < SOCKETS; i++) {
-        const int small = 1; /* What comes back is dropped. */
+        const int small = 1; /* A minimal receive buffer makes the kernel drop the responses. */
 
         fds[i] = socket(AF_INET, SOCK_DGRAM, 0);
         if (fds[i] < 0 || connect(fds[i], (struct sockaddr *)&address, sizeof(address)) != 0) {
@@ -80,7 +83,8 @@ int main(int argc, char **argv)
         }
         const int count = sendmmsg(fds[(size_t)(sent / BATCH) % SOCKETS], messages, BATCH, 0);
 
-        sent += count > 0 ? count : BATCH; /* What the kernel refuses was sent in vain. */
+        /* A batch that the kernel rejects still counts as sent. */
+        sent += count > 0 ? count : BATCH;
     }
     printf("%.0f\n", sent / (now_s() - began_s));
     return 0;

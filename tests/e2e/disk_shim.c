@@ -1,7 +1,10 @@
-/* Preloaded into a server by test_disk.py: its disk fails or stalls while a file says so. The file
- * is DISK_SHIM_FILE; "fail" makes syncs of the log fail with EIO, "slow" makes each take 60 ms,
- * "stall" makes them wait until the file is gone; "suspend" lets CLOCK_BOOTTIME go 40 s ahead, as
- * after the machine has slept. All else passes through. */
+/* A library that test_disk.py preloads into a server to inject disk and clock faults. The contents
+ * of the file that the environment variable DISK_SHIM_FILE names select the fault:
+ * - "fail": each sync of the Raft log fails with EIO.
+ * - "slow": each sync of the Raft log takes an extra 60 ms.
+ * - "stall": each sync of the Raft log blocks until the file is removed or changed.
+ * - "suspend": CLOCK_BOOTTIME jumps 40 s ahead, as if the machine had been suspended.
+ * All other calls pass through unchanged. */
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -13,7 +16,8 @@
 #include <time.h>
 #include <unistd.h>
 
-/* What the file says; "" when it is not there. */
+/* Reads the fault name from DISK_SHIM_FILE into `out` and returns it. Returns "" if the file does
+ * not exist. */
 static const char *shim_mode(char out[16])
 {
     const char *path = getenv("DISK_SHIM_FILE");

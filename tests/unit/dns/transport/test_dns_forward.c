@@ -1,4 +1,5 @@
-/* Recursion: the test plays the recursors and the clients, on real sockets, in one thread. */
+/* Tests how the DNS server forwards queries to recursors. The test acts as both the recursors and
+ * the clients, on real sockets and from a single thread. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -11,7 +12,7 @@
 
 static void an_answer_is_passed_on_whole(void **state)
 {
-    /* A type that nobody knows, a compressed name in it, and bytes behind the last record. */
+    /* A record of an unknown type that contains a compressed name, followed by extra bytes. */
     static const char odd[] = "\xc0\x0c\xff\x01\0\1\0\0\0\5\0\3\xc0\x0c\xee"
                               "what is this";
     static uint8_t sent[MESSAGE_BYTES];
@@ -25,7 +26,7 @@ static void an_answer_is_passed_on_whole(void **state)
 
     upstream_receive(0, &query);
     assert_int_equal(query.size, asked_size);
-    assert_memory_equal(query.bytes + 2, asked + 2, asked_size - 2); /* all but the id */
+    assert_memory_equal(query.bytes + 2, asked + 2, asked_size - 2); /* Only the ID may differ. */
     const size_t size = upstream_compose(&query, 0x0470, 1, slice_from(odd, sizeof(odd) - 1), sent);
 
     upstream_send(recursors[0], &query, sent, size);
@@ -54,12 +55,14 @@ static void ids_and_source_ports_are_drawn_anew(void **state)
         equal_ids += i > 0 && memcmp(queries[i].bytes, queries[i - 1].bytes, 2) == 0;
         equal_ports += i > 0 && queries[i].from.sin_port == queries[i - 1].from.sin_port;
     }
-    assert_in_range(equal_ids, 0, 3); /* by chance: 65536^-4 */
+    /* Four chance repeats have a probability of about 65536^-4. */
+    assert_in_range(equal_ids, 0, 3);
     assert_in_range(equal_ports, 0, 3);
 }
 
-/* The first recursor's port is closed. The kernel says so, but not more often than some times a
- * second to all programs together: then the question is asked once more. */
+/* Sends a query while the first recursor's port is closed, and waits until it reaches the second
+ * recursor. The kernel rate-limits the ICMP error for a closed port across all processes, so the
+ * query is repeated if the error does not arrive. */
 static int ask_past_a_closed_port(void)
 {
     struct pollfd next = {.fd = recursors[1], .events = POLLIN};
@@ -103,8 +106,8 @@ static void failing_codes_and_refused_ports_lead_to_the_next(void **state)
     expect(fd, SERVFAIL_ANSWER);
 }
 
-/* recursor_strategy: always the first one, or any; either way the others are asked when one fails.
- */
+/* recursor_strategy selects whether a query starts with the first recursor or with a random one. In
+ * both cases, the server tries the others after a failure. */
 static void recursors_may_be_begun_with_at_random(void **state)
 {
     enum { QUESTIONS = 64 };
@@ -129,7 +132,7 @@ static void recursors_may_be_begun_with_at_random(void **state)
         upstream_answer(1 - first, 0, 1, slice_from(A_RECORD, sizeof(A_RECORD) - 1));
         expect(fd, WWW_ANSWER);
     }
-    assert_in_range(counts[0], 1, QUESTIONS - 1); /* else by chance: 2^-63 */
+    assert_in_range(counts[0], 1, QUESTIONS - 1); /* This fails by chance with probability 2^-63. */
     struct dns_stats stats;
 
     dns_server_stats(server, &stats);
@@ -173,27 +176,27 @@ static void what_was_not_asked_is_not_believed(void **state)
     upstream_receive(0, &query);
     const size_t size = upstream_compose(&query, 0, 1, answer, out);
 
-    out[0] ^= 1; /* another id */
+    out[0] ^= 1; /* wrong ID */
     upstream_send(recursors[0], &query, out, size);
     out[0] ^= 1;
-    out[2] = (uint8_t)(out[2] & 0x7f); /* a question, no answer */
+    out[2] = (uint8_t)(out[2] & 0x7f); /* a query instead of a response */
     upstream_send(recursors[0], &query, out, size);
     out[2] |= 0x80;
-    out[13] = 'v'; /* another name */
+    out[13] = 'v'; /* wrong name */
     upstream_send(recursors[0], &query, out, size);
     out[13] = 'w';
-    out[query.size - 3] = DNS_AAAA; /* another type */
+    out[query.size - 3] = DNS_AAAA; /* wrong type */
     upstream_send(recursors[0], &query, out, size);
     out[query.size - 3] = DNS_A;
     out[5] = 2; /* two questions */
     upstream_send(recursors[0], &query, out, size);
     out[5] = 1;
-    upstream_send(recursors[0], &query, out, 11); /* no message */
+    upstream_send(recursors[0], &query, out, 11); /* shorter than a header */
     const int untrusted = bound_open(SOCK_DGRAM, 0, text);
 
-    upstream_send(untrusted, &query, out, size); /* another address */
+    upstream_send(untrusted, &query, out, size); /* wrong source port */
     assert_true(is_silent(fd));
-    out[13] = 'W'; /* Case makes no other name. */
+    out[13] = 'W'; /* A name that differs only in case still matches. */
     upstream_send(recursors[0], &query, out, size);
     expect(fd, "NOERROR rd ra|an Www.example.org 300 A 192.0.2.10");
     (void)close(untrusted);
@@ -229,7 +232,7 @@ static void tcp_questions_are_asked_over_tcp(void **state)
     framed[0] = 0;
     framed[1] = (uint8_t)size;
     assert_int_equal(send(fd, framed, size + 2, 0), size + 2);
-    assert_int_equal(shutdown(fd, SHUT_WR), 0); /* It asks no more, but it listens. */
+    assert_int_equal(shutdown(fd, SHUT_WR), 0); /* The client stops sending but still reads. */
     wait_readable(listener);
     const int upstream = accept(listener, NULL, NULL);
 
@@ -244,7 +247,7 @@ static void tcp_questions_are_asked_over_tcp(void **state)
 
     framed[0] = 0;
     framed[1] = (uint8_t)answer_size;
-    for (size_t i = 0; i < answer_size + 2; i++) { /* byte by byte */
+    for (size_t i = 0; i < answer_size + 2; i++) { /* Send the response one byte at a time. */
         assert_int_equal(send(upstream, framed + i, 1, 0), 1);
     }
     assert_int_equal(recv(fd, head, 2, MSG_WAITALL), 2);
@@ -255,7 +258,7 @@ static void tcp_questions_are_asked_over_tcp(void **state)
     dns_fixture_print(message, answer_size, &printed);
     assert_string_equal(printed.data, WWW_ANSWER);
     buffer_deinit(&printed);
-    assert_int_equal(recv(fd, message, 1, 0), 0); /* and then it is closed */
+    assert_int_equal(recv(fd, message, 1, 0), 0); /* The server then closes the connection. */
     (void)close(fd);
     (void)close(upstream);
 }
@@ -271,7 +274,7 @@ static void a_client_that_leaves_leaves_nothing_behind(void **state)
     start_with(1, TIMEOUT_LONG_MS);
     framed[0] = 0;
     framed[1] = (uint8_t)size;
-    for (int i = 0; i < DNS_JOBS_SAME_MAX + 5; i++) { /* more than may wait at once */
+    for (int i = 0; i < DNS_JOBS_SAME_MAX + 5; i++) { /* more than the limit on identical queries */
         const int fd = client_open(SOCK_STREAM);
         const struct linger reset = {.l_onoff = 1};
         uint8_t head[2];
@@ -283,7 +286,7 @@ static void a_client_that_leaves_leaves_nothing_behind(void **state)
         assert_true(upstream >= 0);
         assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)), 0);
         (void)close(fd);
-        /* The server gives up the question, too. */
+        /* The server must cancel the forwarded query and close its connection to the recursor. */
         ssize_t rc;
 
         do {
@@ -310,7 +313,8 @@ static void equal_questions_have_a_limit(void **state)
             i++;
             continue;
         }
-        /* Its id is the clients' by chance: theirs would be taken for it, come back. */
+        /* The forwarded query happens to have the clients' ID. The server would mistake the next
+         * client query for a forwarding loop, so complete this one and try again. */
         upstream_send(recursors[0], &query, out,
                       upstream_compose(&query, DNS_NXDOMAIN, 0, SLICE_EMPTY, out));
         expect(fds[i], "NXDOMAIN rd ra");
@@ -354,7 +358,7 @@ static void our_own_question_come_back_is_not_asked_again(void **state)
     const int fd = ask(WWW, 0);
 
     upstream_receive(0, &query);
-    const int loop = client_open(SOCK_DGRAM); /* The recursor asks us. */
+    const int loop = client_open(SOCK_DGRAM); /* The recursor sends the query back to the server. */
 
     assert_int_equal(send(loop, query.bytes, query.size, 0), query.size);
     wait_readable(loop);
@@ -377,7 +381,8 @@ static void a_recursor_that_is_ourselves_is_left_out(void **state)
     config.recursors[0] = own;
     config.recursor_count = 1;
     assert_int_equal(dns_server_reload(server, &config), 0);
-    expect(ask(WWW, 0), SERVFAIL_ANSWER); /* at once: the time-out is never reached here */
+    /* The query must fail immediately, because the timeout is longer than the test waits. */
+    expect(ask(WWW, 0), SERVFAIL_ANSWER);
     config.recursors[1] = recursor_texts[0];
     config.recursor_count = 2;
     assert_int_equal(dns_server_reload(server, &config), 0);
@@ -387,7 +392,8 @@ static void a_recursor_that_is_ourselves_is_left_out(void **state)
     expect(fd, WWW_ANSWER);
 }
 
-/* "::" takes IPv4, too: our own IPv4 address is as much ourselves. */
+/* A server that listens on "::" also receives IPv4, so a local IPv4 address refers to the server
+ * itself. */
 static void a_recursor_behind_the_wildcard_of_ipv6_is_left_out(void **state)
 {
     struct dns_config config = fixture.config;
@@ -396,7 +402,7 @@ static void a_recursor_behind_the_wildcard_of_ipv6_is_left_out(void **state)
 
     (void)state;
     if (!start_on("::", 0, TIMEOUT_LONG_MS)) {
-        skip(); /* no IPv6 here */
+        skip(); /* This machine has no IPv6. */
     }
     config.recursor_timeout_ms = TIMEOUT_LONG_MS;
     (void)snprintf(own, sizeof(own), "127.0.0.1:%u", dns_server_port(server));
@@ -447,10 +453,10 @@ static void a_reload_in_between_ends_in_an_answer(void **state)
 
     upstream_send(recursors[0], &query, out,
                   upstream_compose(&query, DNS_SERVFAIL, 0, SLICE_EMPTY, out));
-    expect(fd, "REFUSED rd"); /* There is no second recursor any more. */
+    expect(fd, "REFUSED rd"); /* The reload has removed the second recursor. */
 }
 
-/* What one question wanted must not reach the next. */
+/* The decision to forward one query must not carry over to the next, malformed message. */
 static void what_is_no_question_is_never_forwarded(void **state)
 {
     struct upstream_query query;
@@ -461,7 +467,7 @@ static void what_is_no_question_is_never_forwarded(void **state)
     const int fd = client_open(SOCK_DGRAM);
 
     upstream_receive(0, &query);
-    query.bytes[5] = 2; /* questions */
+    query.bytes[5] = 2; /* Set the question count to 2. */
     assert_int_equal(send(fd, query.bytes, query.size, 0), query.size);
     wait_readable(fd);
     assert_int_equal(recv(fd, message, sizeof(message), 0), DNS_HEADER_BYTES);
@@ -483,7 +489,8 @@ static void recursion_may_be_advertised_without_recursors(void **state)
     expect(ask(WWW, 0), "REFUSED rd");
 }
 
-/* CNAME alias -> www (compressed), its address, and what services leave out: an unknown type. */
+/* A CNAME from alias.example.org to www.example.org (compressed), the A record of that target, and
+ * a record of an unknown type that service responses omit. */
 #define CHAIN                                                                                      \
     "\xc0\x0c\0\5\0\1\0\0\0\x3c\0\6\3www\xc0\x12"                                                  \
     "\xc0\x2f\0\1\0\1\0\0\1\x2c\0\4\xc0\0\2\x0a"                                                   \
@@ -540,7 +547,7 @@ static void what_recursors_cannot_tell_leaves_the_bare_alias(void **state)
     }
 }
 
-/* Each name is asked for once; those beyond the bound stay bare. */
+/* Each host name is looked up once, up to DNS_CHASED_MAX names. The rest get no address record. */
 static void many_host_names_are_asked_for_within_bounds(void **state)
 {
     enum { HOSTS = DNS_CHASED_MAX + 4 };
@@ -565,7 +572,7 @@ static void many_host_names_are_asked_for_within_bounds(void **state)
     wait_readable(fd);
     assert_true(recv(fd, message, sizeof(message), 0) > DNS_HEADER_BYTES);
     assert_int_equal(message[7], HOSTS);
-    assert_int_equal(message[11], DNS_CHASED_MAX + 1); /* with OPT */
+    assert_int_equal(message[11], DNS_CHASED_MAX + 1); /* including the OPT record */
     assert_true(is_silent(recursors[0]));
     (void)close(fd);
 }

@@ -1,5 +1,5 @@
-/* A query that is answered from the store allocates nothing: every allocation of the process is
- * counted, with the server's own sockets and threads at work. */
+/* Tests that serving a query from the store allocates no memory. The test counts every allocation
+ * in the process while a real server runs with its sockets and threads. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -15,7 +15,8 @@
 
 #if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
 #define SANITIZED 1
-/* Of sanitizer/allocator_interface.h, which does not come with every compiler that has the rest. */
+/* Declared in sanitizer/allocator_interface.h, which some compilers do not ship even though they
+ * support the sanitizers. */
 extern int __sanitizer_install_malloc_and_free_hooks(void (*malloc_hook)(const volatile void *data,
                                                                          size_t size),
                                                      void (*free_hook)(const volatile void *data));
@@ -25,7 +26,7 @@ enum { TURNS = 200, ANSWER_WAIT_S = 60 };
 
 static atomic_ulong allocations;
 
-/* --- counting: the sanitizers tell, else every call comes here --- */
+/* --- counting allocations, with sanitizer hooks or by replacing malloc --- */
 
 #ifdef SANITIZED
 
@@ -48,7 +49,7 @@ static void begin_counting(void)
 
 #else
 
-/* The C library's own, by the names that it keeps for those who replace the public ones. */
+/* glibc exports its allocator under these names for programs that replace malloc. */
 extern void *__libc_malloc(size_t size);
 extern void *__libc_calloc(size_t count, size_t size);
 extern void *__libc_realloc(void *data, size_t size);
@@ -77,7 +78,7 @@ static void begin_counting(void)
 
 #endif
 
-/* --- asking --- */
+/* --- queries --- */
 
 static struct dns_fixture fixture;
 static struct dns_server *server;
@@ -166,7 +167,8 @@ static void no_answer_from_the_store_takes_memory(void **state)
         sizes[i] = dns_fixture_query(questions[i].question, questions[i].edns_size, queries[i],
                                      sizeof(queries[i]));
     }
-    for (int turn = 0; turn < 2; turn++) { /* what is opened with the first question, stays */
+    /* Warm up. The first queries allocate resources that later ones reuse. */
+    for (int turn = 0; turn < 2; turn++) {
         for (size_t i = 0; i < QUESTIONS; i++) {
             ask_udp(udp, queries[i], sizes[i]);
             ask_tcp(tcp, queries[i], sizes[i]);
@@ -189,7 +191,7 @@ static void no_answer_from_the_store_takes_memory(void **state)
     dns_server_stop(server);
 }
 
-/* Else the test above would see nothing. */
+/* Checks that counting works. Otherwise the test above could never fail. */
 static void allocations_are_counted(void **state)
 {
     const unsigned long before = atomic_load(&allocations);

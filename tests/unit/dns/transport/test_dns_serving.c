@@ -1,5 +1,5 @@
-/* The responder beside its questions: how old its store may be and what waits for that, what it
- * counts, whom it closes, and which addresses it answers from. */
+/* Tests how the DNS server handles a stale store, counts queries, closes connections and chooses
+ * the source address of a response. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -26,7 +26,8 @@ enum { WAIT_MS = 60000, SILENCE_MS = 60, IDLE_MS = 250, START_TRIES = 20 };
 
 static struct dns_fixture fixture;
 static struct dns_server *server;
-static atomic_uint confirmations; /* asked for */
+/* number of times that the server has requested a confirmation that the store is up to date */
+static atomic_uint confirmations;
 
 static uint64_t now_ms(void)
 {
@@ -58,7 +59,7 @@ static void start(const struct dns_config *config, bool confirms, uint64_t tcp_i
 
     atomic_store(&confirmations, 0);
     for (int tries = 0; rc != 0 && tries < START_TRIES;
-         tries++) { /* A port may not be free on both. */
+         tries++) { /* Retry until a port is free on both addresses. */
         rc = dns_server_start(&options, &server, &err);
     }
     if (rc != 0) {
@@ -66,7 +67,7 @@ static void start(const struct dns_config *config, bool confirms, uint64_t tcp_i
     }
 }
 
-/* A container may have none. */
+/* Returns whether IPv6 is available. Containers often lack it. */
 static bool machine_has_ipv6(void)
 {
     const struct sockaddr_in6 address = {.sin6_family = AF_INET6,
@@ -118,7 +119,7 @@ static int client_open_to(int type, const char *text)
     return client_open_from(NULL, type, text);
 }
 
-/* Sends a question, framed over TCP. */
+/* Sends a query, with a length prefix if `type` is SOCK_STREAM. */
 static void ask(int fd, int type, const char *question)
 {
     uint8_t query[2 + DNS_UDP_BYTES_DEFAULT];
@@ -164,7 +165,7 @@ static bool is_silent(int fd)
     return poll(&wait, 1, SILENCE_MS) == 0;
 }
 
-/* Until `count` confirmations have been asked for. */
+/* Waits until the server has requested `count` confirmations in total. */
 static void wait_for_confirmations(unsigned count)
 {
     for (int i = 0; i < WAIT_MS && atomic_load(&confirmations) < count; i++) {
@@ -173,10 +174,10 @@ static void wait_for_confirmations(unsigned count)
     assert_int_equal(atomic_load(&confirmations), count);
 }
 
-/* --- how old --- */
+/* --- staleness --- */
 
-/* allow_stale false: each question about the store waits until the store was brought up to date
- * after it came, also if an earlier question's confirmation is done before. */
+/* With allow_stale set to false, a query waits for a confirmation that started after the query
+ * arrived. The confirmation for an earlier query is not enough. */
 static void questions_wait_for_their_own_confirmation(void **state)
 {
     static const int types[] = {SOCK_DGRAM, SOCK_STREAM};
@@ -207,7 +208,8 @@ static void questions_wait_for_their_own_confirmation(void **state)
     }
 }
 
-/* On one connection, too, what is ready overtakes what waits (RFC 7766, 6.2.1.1). */
+/* A response that is ready overtakes a waiting query, even on the same TCP connection (RFC 7766,
+ * section 6.2.1.1). */
 static void answers_overtake_what_waits_on_their_connection(void **state)
 {
     struct dns_config config = fixture.config;
@@ -240,7 +242,7 @@ static void without_a_confirmation_questions_fail(void **state)
     wait_for_confirmations(1);
     dns_server_confirm(server, dns_server_confirm_wanted(server), false);
     expect(fd, SOCK_DGRAM, FAILURE);
-    /* What is not in the store needs none. */
+    /* A query that does not use the store needs no confirmation. */
     ask(fd, SOCK_DGRAM, "www.example.org A");
     expect(fd, SOCK_DGRAM, "REFUSED rd");
     (void)close(fd);
@@ -253,8 +255,8 @@ static void without_a_confirmation_questions_fail(void **state)
     exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, FAILURE);
 }
 
-/* One question more than may wait, or than may wait of one client whatever it asks over, fails at
- * once; those that wait are answered. */
+/* The number of waiting queries is limited both in total and per client, over UDP and TCP together.
+ * A query above either limit fails immediately, and the waiting ones still get their responses. */
 static void what_waits_has_a_bound(void **state)
 {
     static const char *const addresses[] = {"127.0.0.1", "127.0.0.2", "127.0.0.3"};
@@ -290,7 +292,8 @@ static void what_waits_has_a_bound(void **state)
     (void)close(late);
 }
 
-/* A client that leaves takes its waiting questions with it; the server ends with some waiting. */
+/* When a client disconnects, its waiting queries are dropped. The server must also be able to stop
+ * while queries are waiting. */
 static void who_leaves_waits_no_more(void **state)
 {
     struct dns_config config = fixture.config;
@@ -321,7 +324,8 @@ static void who_leaves_waits_no_more(void **state)
     (void)close(staying);
 }
 
-/* max_stale: young enough, or answered after a confirmation, or not at all. */
+/* If the store is older than max_stale, a query waits for a confirmation and fails without one.
+ * Otherwise it gets an immediate response. */
 static void only_a_store_that_is_too_old_is_confirmed(void **state)
 {
     struct dns_config config = fixture.config;
@@ -334,7 +338,8 @@ static void only_a_store_that_is_too_old_is_confirmed(void **state)
     dns_server_stats(server, &stats);
     assert_false(stats.age_known);
 
-    /* Never heard of the cluster: nobody knows how old. */
+    /* The server has not been in contact with the cluster yet, so the age of the store is
+     * unknown. */
     const int fd = client_open_to(SOCK_DGRAM, "127.0.0.1");
 
     ask(fd, SOCK_DGRAM, N1_QUESTION);
@@ -347,13 +352,13 @@ static void only_a_store_that_is_too_old_is_confirmed(void **state)
     assert_int_equal(atomic_load(&confirmations), 1);
     (void)stop(NULL);
 
-    /* Older than that. */
+    /* Now the store is older than max_stale. */
     const uint64_t old_ms = now_ms();
 
     config.max_stale_ms = 1;
     start(&config, false, 0, "127.0.0.1", NULL);
     dns_server_set_fresh(server, old_ms);
-    dns_server_set_fresh(server, old_ms - 1); /* no way back */
+    dns_server_set_fresh(server, old_ms - 1); /* An earlier time is ignored. */
     while (now_ms() <= old_ms + config.max_stale_ms) {
         (void)poll(NULL, 0, 1);
     }
@@ -375,7 +380,7 @@ static void all_is_counted(void **state)
 
     (void)state;
     start(&fixture.config, false, 0, "127.0.0.1", NULL);
-    dns_server_set_fresh(server, 1); /* as old as the machine's clock */
+    dns_server_set_fresh(server, 1); /* The store is as old as the machine's uptime. */
     exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
     exchange("127.0.0.1", SOCK_STREAM, N1_QUESTION, N1_ANSWER);
     exchange("127.0.0.1", SOCK_DGRAM, "www.example.org A", "REFUSED rd");
@@ -404,7 +409,8 @@ static void all_is_counted(void **state)
 
 /* --- connections --- */
 
-/* Who asks nothing whole is closed after a while, whatever it sends. */
+/* A connection that sends no complete query is closed after the idle timeout, even if it has sent
+ * part of one. */
 static void idle_connections_are_closed(void **state)
 {
     static const char *const pieces[] = {"", "\0", "\0\40half a question"};
@@ -428,10 +434,11 @@ static void idle_connections_are_closed(void **state)
     dns_server_stats(server, &stats);
     assert_int_equal(stats.tcp_dropped, sizeof(sizes) / sizeof(sizes[0]));
     assert_int_equal(stats.tcp_open, 0);
-    assert_int_equal(DNS_TCP_IDLE_MS, 10000); /* as documented */
+    assert_int_equal(DNS_TCP_IDLE_MS, 10000); /* the documented default */
 }
 
-/* Closed in the middle of an answer, again and again: nothing is left of it. */
+/* Clients repeatedly reset their connection in the middle of a response. The server must not leak
+ * any of these connections. */
 static void a_client_may_leave_amid_its_answer(void **state)
 {
     const struct linger reset = {.l_onoff = 1};
@@ -473,7 +480,7 @@ static void both_families_answer_on_one_port(void **state)
     exchange("::1", SOCK_STREAM, N1_QUESTION, N1_ANSWER);
 }
 
-/* A connected client takes answers only from where it has sent its question to. */
+/* A connected UDP socket accepts responses only from the address to which it sent the query. */
 static void answers_leave_from_the_address_that_was_asked(void **state)
 {
     const bool ipv6 = machine_has_ipv6();

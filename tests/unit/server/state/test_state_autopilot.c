@@ -1,5 +1,5 @@
-/* Autopilot's configuration as a command: what sets it, under which condition, and that bytes which
- * are none change nothing. */
+/* Tests the command that sets the Autopilot configuration: the condition of each mode, the
+ * encoding, and the rejection of malformed commands. */
 
 #include "tests/unit/support/state_fixture.h"
 
@@ -11,7 +11,7 @@ static const struct {
     uint64_t cas;
     uint64_t max_trailing_logs;
     bool done;
-    uint64_t kept_logs, create_index, modify_index; /* afterwards */
+    uint64_t kept_logs, create_index, modify_index; /* expected values after the command */
 } story[] = {
     {"cas before there is one", AUTOPILOT_SET_CAS, 0, 1, false, 0, 0, 0},
     {"the first leader's", AUTOPILOT_SET_INITIAL, 0, 2, true, 2, 2, 2},

@@ -1,3 +1,6 @@
+/* Tests writes to the catalog: which indexes and watches each change affects, which registrations
+ * are rejected, and which sessions a change ends. */
+
 #include "tests/unit/support/state_fixture.h"
 
 #include "kv/catalog/catalog.h"
@@ -9,21 +12,22 @@
 
 static const struct session_stamp stamp = {.term = 1, .now_ms = 1000};
 
-/* --- a registration or deregistration in one line --- */
+/* --- table-driven registrations and deregistrations --- */
 
 struct step {
     const char *name;
-    char op; /* '+' or '-' */
+    char op; /* '+' to register, '-' to deregister */
     const char *node, *node_id, *address;
     bool skip_node_update;
-    const char *service_id, *service; /* "" is given but empty, NULL is none */
+    const char *service_id, *service; /* "" is present but empty; NULL is absent */
     const char *tag;
     uint32_t port;
     const char *check, *check_service, *status, *output;
-    /* Indexes that are the step's own afterwards: N, S, C for the tables, w and a for services
-     * called web and api, x for one that never was. */
+    /* The indexes that the step must advance, one letter each. N, S and C are the node, service and
+     * check tables. w and a are the services "web" and "api", and x is a service that has never
+     * existed. */
     const char *moved;
-    const char *error; /* NULL: done */
+    const char *error; /* NULL if the step must succeed */
 };
 
 static struct strings pack(struct buffer *buffer, size_t count, ...)
@@ -92,7 +96,7 @@ static int step_do(struct store_txn *txn, uint64_t index, const struct step *ste
                               text(step->check), ended);
 }
 
-/* The letters of the indexes that are `index`. */
+/* Writes to `out` the letters (see step.moved) of the catalog indexes that equal `index`. */
 static void moved_by(struct store_txn *txn, uint64_t index, char out[8])
 {
     static const char letters[] = "NSCwax";
@@ -139,7 +143,7 @@ static void steps_run(const struct step *steps, size_t count)
             fail_msg("%zu %s: no index moved, but the state did", i, step->name);
         }
     }
-    assert_int_equal(ended.size, 0); /* There was no session to end. */
+    assert_int_equal(ended.size, 0); /* No session existed, so none may have ended. */
     buffer_deinit(&ended);
     fixture_commit(&fixture);
     fixture_close(&fixture);
@@ -147,7 +151,8 @@ static void steps_run(const struct step *steps, size_t count)
 
 #define N1 .node = "n1", .address = "10.0.0.1"
 
-/* As a running Consul 1.8.7 has it, but for the rows with a comment. */
+/* The expected results were recorded from Consul 1.8.7. A comment marks each row where Proconsul
+ * differs. */
 static void test_indexes_move_as_recorded(void **state)
 {
     static const struct step steps[] = {
@@ -157,19 +162,19 @@ static void test_indexes_move_as_recorded(void **state)
         {"same service", '+', N1, .service_id = "w1", .service = "web", .moved = ""},
         {"other service", '+', N1, .service_id = "w2", .service = "api", .moved = "Sax"},
         {"node check", '+', N1, .check = "c", .status = "passing", .moved = "Cwax"},
-        /* 1.8 moves C and x here. */
+        /* Consul 1.8 advances C and x here. */
         {"same check", '+', N1, .check = "c", .status = "passing", .moved = ""},
         {"output", '+', N1, .check = "c", .status = "passing", .output = "o", .moved = "Cwax"},
         {"service check", '+', N1, .check = "sc", .check_service = "w1", .moved = "Cwx"},
         {"same", '+', N1, .check = "sc", .check_service = "w1", .moved = ""},
         {"becomes the node's", '+', N1, .check = "sc", .moved = "Cwax"},
-        /* 1.8 leaves w: the node's check concerned it, too. */
+        /* Consul 1.8 does not advance w, although the node check also applied to "web". */
         {"becomes api's", '+', N1, .check = "sc", .check_service = "w2", .moved = "Cwax"},
-        /* 1.8 leaves a. */
+        /* Consul 1.8 does not advance a. */
         {"goes back", '+', N1, .check = "sc", .check_service = "w1", .moved = "Cwax"},
         {"tags", '+', N1, .service_id = "w1", .service = "web", .tag = "t", .moved = "Swx"},
         {"check takes the tags", '+', N1, .check = "sc", .check_service = "w1", .moved = "Cwx"},
-        /* 1.8 leaves w and forgets its waiters. */
+        /* Consul 1.8 neither advances w nor wakes the blocking queries on "web". */
         {"another name", '+', N1, .service_id = "w1", .service = "new", .tag = "t", .moved = "Swx"},
         {"its name again", '+', N1, .service_id = "w1", .service = "web", .tag = "t",
          .moved = "Swx"},
@@ -211,7 +216,7 @@ static void test_indexes_move_as_recorded(void **state)
     steps_run(steps, sizeof(steps) / sizeof(steps[0]));
 }
 
-/* Texts and outcomes as a running Consul 1.8.7 has them. */
+/* The results and error messages were recorded from Consul 1.8.7. */
 static void test_node_ids_rename_and_conflict(void **state)
 {
     static const struct step steps[] = {
@@ -292,7 +297,7 @@ static void test_refused_registrations_change_nothing(void **state)
     steps_run(steps, sizeof(steps) / sizeof(steps[0]));
 }
 
-/* --- single properties --- */
+/* --- individual properties --- */
 
 static void do_step(struct fixture *fixture, uint64_t index, const struct step *step)
 {
@@ -383,7 +388,8 @@ static void test_service_metadata_is_checked(void **state)
     fixture_close(&fixture);
 }
 
-/* A name with a NUL would reach into the next part of a key, an overlong one past it. */
+/* Names are parts of store keys. A name that contains a NUL would run into the next part of the
+ * key, and an overlong one would overflow it. */
 static void test_names_that_no_key_can_hold_are_refused_and_not_found(void **state)
 {
     static char long_name[CATALOG_NAME_BYTES_MAX + 1];
@@ -424,7 +430,7 @@ static void test_names_that_no_key_can_hold_are_refused_and_not_found(void **sta
         assert_int_equal(catalog_index_service(&fixture.txn, bad[i], &index), 0);
         assert_int_equal(index, 1);
     }
-    long_name[CATALOG_NAME_BYTES_MAX] = '\0'; /* The longest name that is one. */
+    long_name[CATALOG_NAME_BYTES_MAX] = '\0'; /* The longest valid name is accepted. */
     do_step(&fixture, 3,
             &(struct step){"longest", '+', .node = long_name, .address = "1.1.1.1",
                            .service_id = long_name, .service = long_name, .check = long_name,
@@ -467,7 +473,7 @@ static void test_instances_join_service_and_node_in_order(void **state)
     fixture_commit(&fixture);
 
     assert_int_equal(store_read_begin(fixture.store, &read), 0);
-    for (int round = 0; round < 2; round++) { /* A scan may be used again and again. */
+    for (int round = 0; round < 2; round++) { /* A scan can be reused. */
         buffer_clear(&seen);
         assert_int_equal(catalog_instances_begin(&scan, &read, SLICE_LITERAL("WEB")), 0);
         while (catalog_instances_next(&scan, &service, &node) == 0) {
@@ -516,13 +522,13 @@ static void test_checks_take_name_and_tags_when_they_are_registered(void **state
     assert_slice(check.node, "n1");
     assert_slice(check.service_name, "web");
     assert_true(strings_contain(check.service_tags, text("a")));
-    assert_true(catalog_check_is_critical(&check)); /* No status was given. */
+    assert_true(catalog_check_is_critical(&check)); /* The default status is critical. */
     assert_int_equal(check.create_index, 2);
 
     do_step(&fixture, 3,
             &(struct step){"", '+', N1, .service_id = "w1", .service = "new", .tag = "b"});
     assert_int_equal(catalog_check_get(&fixture.txn, text("n1"), text("c"), &check), 0);
-    assert_slice(check.service_name, "web"); /* Consul leaves it behind. */
+    assert_slice(check.service_name, "web"); /* As in Consul, the check keeps the old name. */
     assert_int_equal(check.modify_index, 2);
     do_step(&fixture, 4, &check_step);
     assert_int_equal(catalog_check_get(&fixture.txn, text("n1"), text("c"), &check), 0);
@@ -594,7 +600,7 @@ static void test_a_renamed_node_keeps_its_age_and_loses_its_services(void **stat
     fixture_close(&fixture);
 }
 
-/* --- who is woken --- */
+/* --- watch notifications --- */
 
 static bool noted(const struct store_txn *txn, enum store_topic topic, const char *key)
 {
@@ -614,8 +620,8 @@ static void test_waiters_are_noted(void **state)
 {
     static const struct {
         struct step step;
-        /* N S C: the node's record, services, checks. Of the services web, api and new: w a n all,
-         * i p e instances and nodes, k c their own checks. */
+        /* The expected notifications, one letter each. `notes` below maps each letter to a topic
+         * and key. */
         const char *expected;
     } cases[] = {
         {{"service", '+', N1, .service_id = "w1", .service = "Web"}, "NSwi"},
@@ -673,7 +679,7 @@ static void test_sessions_end_with_what_they_depend_on(void **state)
 {
     static const struct {
         struct step step;
-        const char *cause; /* NULL: the session lives */
+        const char *cause; /* NULL if the session must survive */
     } cases[] = {
         {{"other check", '+', N1, .check = "other", .status = "critical"}, NULL},
         {{"warning", '+', N1, .check = "C", .status = "warning"}, NULL},
@@ -719,7 +725,7 @@ static void test_sessions_end_with_what_they_depend_on(void **state)
             (over && !slice_equal(cause, text(cases[i].cause)))) {
             fail_msg("%s: '%.*s'", cases[i].step.name, (int)cause.size, cause.data);
         }
-        assert_true(reader_done(&it)); /* One session, one end. */
+        assert_true(reader_done(&it)); /* The session must be reported only once. */
         assert_int_equal(session_get(&fixture.txn, &session.id, &session),
                          over ? STORE_ENOTFOUND : 0);
         buffer_deinit(&checks);
@@ -753,9 +759,10 @@ static void expect_ended(struct reader *it, uint8_t expected_id, const char *exp
     assert_slice(cause, expected_cause);
 }
 
-/* Symptom: a command with many checks looked at all of the node's sessions for each: ten seconds
- * for 255 checks and 10,000 sessions. Rule: one look for all, so they end in their own order, each
- * for the check that it depends on, and none for another node's. */
+/* Regression test: a command scanned all sessions of the node once per check, which took ten
+ * seconds for 255 checks and 10,000 sessions. A single scan must now cover all checks. The sessions
+ * therefore end in the order of their IDs, each with its own check as the cause. Sessions on other
+ * nodes must not end. */
 static void test_sessions_are_looked_at_once_for_all_checks(void **state)
 {
     struct fixture fixture;

@@ -1,4 +1,5 @@
-/* The cluster's id as a command: who is first sets it, and nothing changes it afterwards. */
+/* Tests the command that sets the cluster ID. The first such command wins, and nothing changes the
+ * ID afterwards. */
 
 #include "tests/unit/support/state_fixture.h"
 
@@ -67,7 +68,7 @@ static void a_restore_leaves_it(void **state)
 
     (void)state;
     fixture_open(&fixture);
-    assert_false(restore_takes(STORE_SETTING)); /* Another cluster's is not even brought. */
+    assert_false(restore_takes(STORE_SETTING)); /* A restore never includes another cluster's ID. */
     assert_true(apply_id(&fixture, 2, &first));
     command_encode_kv(&command, COMMAND_KV_SET, text("k"), text("v"), 0, 0, NULL);
     assert_true(apply(&fixture, 3, &command));

@@ -1,3 +1,6 @@
+/* Tests the commands of the replicated state machine: the effect of each command, the rejection of
+ * malformed ones, and that the same log always produces the same state. */
+
 #include "tests/unit/support/state_fixture.h"
 
 #include "server/state/command.h"
@@ -5,7 +8,7 @@
 static const struct uuid sid1 = {{1, 2, 3, 4}}, sid2 = {{5, 6, 7, 8}};
 #define SID2_TEXT "05060708-0000-0000-0000-000000000000"
 
-/* --- what an observer saw, as text --- */
+/* --- recording the observer's callbacks as text --- */
 
 struct seen {
     struct buffer text;
@@ -26,7 +29,7 @@ static void on_ended(void *context, const struct uuid *id, struct slice cause)
     buffer_printf(&seen->text, "-%u %.*s; ", id->bytes[0], (int)cause.size, cause.data);
 }
 
-/* --- one line per command --- */
+/* --- helpers that encode and apply one command --- */
 
 static void encode_session(struct buffer *out, const struct uuid *id, const char *node,
                            const char *check)
@@ -94,7 +97,8 @@ static void runner_close(struct runner *runner)
     buffer_deinit(&runner->seen.text);
 }
 
-/* Applies what was encoded into runner->command, and demands its outcome. */
+/* Applies the command in runner->command, and checks its result, its error text and the callbacks
+ * that the observer received. */
 static void runner_apply(struct runner *runner, const char *name, bool ok, const char *error,
                          const char *seen)
 {
@@ -181,7 +185,7 @@ static void test_each_command_does_its_work(void **state)
     runner_apply(&r, "critical", true, NULL, "-1 check 'c' critical; ");
     assert_int_equal(kv_get(&r.fixture.txn, text("l"), &entry), 0);
     assert_true(uuid_is_zero(&entry.session));
-    run_kv(&r, COMMAND_KV_LOCK, "l", 0, &sid2, false, NULL); /* Lock-delay. */
+    run_kv(&r, COMMAND_KV_LOCK, "l", 0, &sid2, false, NULL); /* The lock-delay is in force. */
     r.now_ms += 16000;
     command_encode_reap(&r.command, 0);
     runner_apply(&r, "reap", true, NULL, "");
@@ -203,7 +207,8 @@ static void test_each_command_does_its_work(void **state)
     runner_close(&r);
 }
 
-/* A new leader's clock is another one: what was left of a delay counts for nothing. */
+/* The clocks of two leaders cannot be compared, so a new leader restarts every lock-delay at its
+ * full length. */
 static void test_leader_start_runs_lock_delays_anew(void **state)
 {
     struct runner r;
@@ -242,9 +247,9 @@ static void test_leader_start_runs_lock_delays_anew(void **state)
     runner_close(&r);
 }
 
-/* --- bytes that are no command --- */
+/* --- malformed commands --- */
 
-/* One of each kind, in the given buffers. */
+/* The number of sample commands that encode_kinds produces. */
 enum { KIND_COUNT = 8 };
 static void encode_kinds(struct buffer commands[KIND_COUNT])
 {
@@ -265,7 +270,8 @@ static uint32_t random_next(uint64_t *seed)
     return (uint32_t)(*seed >> 33);
 }
 
-/* Refused by the leader, and what a server stops at, without effect, that finds it in its log. */
+/* The leader rejects a truncated command. If a server finds one in its log, command_apply must
+ * change nothing and return COMMAND_EUNKNOWN, which stops the server. */
 static void test_truncated_commands_are_unknown(void **state)
 {
     struct buffer commands[KIND_COUNT] = {{0}};
@@ -280,7 +286,8 @@ static void test_truncated_commands_are_unknown(void **state)
     for (size_t kind = 0; kind < KIND_COUNT; kind++) {
         assert_true(command_valid(buffer_slice(&commands[kind])));
         for (size_t size = 0; size < commands[kind].size; size++) {
-            /* A copy of its own size, so that a sanitizer sees a read past its end. */
+            /* Use a heap copy of exactly this size, so that a sanitizer detects any read past the
+             * end. */
             char *copy = malloc(size == 0 ? 1 : size);
             assert_non_null(copy);
             memcpy(copy, commands[kind].data, size);
@@ -330,11 +337,11 @@ static void test_commands_beyond_their_bounds_are_refused(void **state)
             fail_msg("%s", cases[i].name);
         }
     }
-    /* A cause that is too long is cut, not refused: the session must end. */
+    /* An overlong cause is truncated instead of rejected, because the session must still end. */
     buffer_clear(&bytes);
     command_encode_session_destroy(&bytes, &sid1, slice_from(long_key, sizeof(long_key)));
     assert_true(command_valid(buffer_slice(&bytes)));
-    /* Another version, another type. */
+    /* An unknown version or command type is rejected. */
     for (size_t at = 0; at < 2; at++) {
         buffer_clear(&bytes);
         command_encode_leader_start(&bytes);
@@ -344,7 +351,7 @@ static void test_commands_beyond_their_bounds_are_refused(void **state)
     buffer_deinit(&bytes);
 }
 
-/* --- the same log, the same state --- */
+/* --- determinism --- */
 
 static const char *pick(uint64_t *seed, const char *const *list, size_t count)
 {
@@ -390,12 +397,13 @@ static void encode_random(struct buffer *out, uint64_t *seed)
     }
     assert_false(out->failed);
     (void)command_stamp(out->data, out->size, random_next(seed) % 100000);
-    if (random_next(seed) % 8 == 0 && out->size > 10) { /* Garbage now and then. */
+    if (random_next(seed) % 8 == 0 && out->size > 10) { /* Occasionally flip a bit. */
         out->data[random_next(seed) % out->size] ^= (char)(1 << random_next(seed) % 8);
     }
 }
 
-/* Commits in batches of another size on each server: what a batch is may not matter. */
+/* Each server commits in batches of a different size, which must not affect the state or the
+ * results. */
 static void test_equal_logs_give_equal_states_and_results(void **state)
 {
     enum { COMMANDS = 3000, SERVERS = 2 };
@@ -444,7 +452,8 @@ static void test_equal_logs_give_equal_states_and_results(void **state)
     }
     assert_true(slice_equal(buffer_slice(&seen[0].text), buffer_slice(&seen[1].text)));
     assert_true(seen[0].text.size > 0);
-    assert_true(refused > COMMANDS / 100); /* Both ways were walked. */
+    /* The random commands must include both rejected and successful ones. */
+    assert_true(refused > COMMANDS / 100);
     assert_true(done > COMMANDS / 2);
     for (size_t s = 0; s < SERVERS; s++) {
         fixture_commit(&fixtures[s]);
@@ -454,7 +463,8 @@ static void test_equal_logs_give_equal_states_and_results(void **state)
     buffer_deinit(&command);
 }
 
-/* Whatever a flipped bit makes of a command, valid and apply agree, and nothing crashes. */
+/* When one byte of a command is corrupted, command_valid and command_apply must agree on whether it
+ * is valid, and neither may crash. */
 static void test_flipped_commands_are_applied_or_unknown_as_announced(void **state)
 {
     struct buffer commands[KIND_COUNT] = {{0}};

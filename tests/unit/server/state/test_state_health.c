@@ -1,4 +1,4 @@
-/* Which checks an instance of a service has, and in which order. */
+/* Tests which checks apply to a service instance, and the order in which they are listed. */
 
 #include "tests/unit/support/state_fixture.h"
 

@@ -1,4 +1,5 @@
-/* The journal's bounds, which no test with processes could reach in its time. */
+/* Tests the size and age limits of the journal, which an end-to-end test would take too long to
+ * reach. */
 
 #include "tests/unit/support/state_fixture.h"
 
@@ -7,7 +8,7 @@
 #define NOW_MS UINT64_C(1800000000000)
 #define DAY_MS (UINT64_C(24) * 3600 * 1000)
 
-/* Adds an entry with so many bytes of text. */
+/* Appends an entry with `bytes` bytes of text. */
 static void add(struct fixture *fixture, uint64_t time_ms, size_t bytes)
 {
     static const char filler[JOURNAL_TEXT_BYTES_MAX];

@@ -1,5 +1,5 @@
-/* Members in the catalog are judged by their id, whatever names they share. Each case is a story in
- * commands: who is said to be what, what clients register, and what the catalog then shows. */
+/* Tests that the catalog identifies gossip members by node ID, even if they share a name. Each case
+ * is a sequence of member status changes and client requests, followed by the expected catalog. */
 
 #include "tests/unit/support/state_fixture.h"
 
@@ -11,13 +11,18 @@
 
 enum { LINE_BYTES = 512, STEPS_MAX = 12 };
 
-/* alive|silent|failed|gone|removed ID NAME; service NAME (passing check, registered as a client
- * does); session NAME KIND: "ttl" lives by its TTL alone, "serf" depends on serfHealth, "bare" has
- * neither. */
+/* A test case. Each step is one of:
+ * - "alive|silent|failed|gone|removed ID NODE": changes the status of a member.
+ * - "service NODE NAME": registers a service with a passing check, as a client would.
+ * - "session NODE KIND": creates a session. A "ttl" session depends only on its TTL, a "serf"
+ *   session on serfHealth, and a "bare" session on neither.
+ * - "end": destroys the session that was created two steps earlier. */
 struct story {
     const char *name;
     const char *steps[STEPS_MAX];
-    const char *shown; /* node=id first digit,serfHealth,services,sessions; ... */
+    /* The expected catalog. Each node is printed as "NAME=D STATUS SERVICES SESSIONS; ", where D is
+     * the first digit of its ID and STATUS is that of serfHealth. "-" means none. */
+    const char *shown;
 };
 
 static const struct story stories[] = {
@@ -65,7 +70,7 @@ static const struct story stories[] = {
      "n1=2 passing consul -; n2=1 passing consul -; "},
 };
 
-/* Appends a service's entry, and the check that goes with it. */
+/* Appends an encoded check to `checks`. `service` is NULL for a node check. */
 static void put_check(struct buffer *checks, const char *id, const char *service,
                       const char *status)
 {
@@ -131,7 +136,7 @@ static void put_session(struct buffer *out, const char *node, const char *kind, 
 static void step_encode(struct buffer *out, const char *step, uint8_t number)
 {
     char verb[16], first[16] = "", second[16] = "";
-    const struct uuid last = {{(uint8_t)(number - 2)}}; /* the session made before "gone" */
+    const struct uuid last = {{(uint8_t)(number - 2)}}; /* the session created two steps earlier */
 
     assert_true(sscanf(step, "%15s %15s %15s", verb, first, second) >= 1);
     const char *id = first[0] == 'A' ? A : first[0] == 'B' ? B : NULL;
@@ -232,7 +237,8 @@ static void test_members_are_judged_by_their_id(void **state)
     }
 }
 
-/* The leader proposes nothing that would change nothing, or it would fill the log for ever. */
+/* The leader proposes a status only while it is not settled. If an applied status were still
+ * unsettled, the leader would fill the log with repeats. */
 static void test_what_was_said_once_is_settled(void **state)
 {
     static const enum catalog_member_status statuses[] = {

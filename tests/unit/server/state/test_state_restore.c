@@ -1,4 +1,5 @@
-/* Restores: the state becomes the archive's, as a whole, and no index goes backwards. */
+/* Tests restoring a snapshot archive. A restore replaces the state atomically, and no index may
+ * decrease. */
 
 #include "tests/unit/support/state_fixture.h"
 
@@ -46,7 +47,8 @@ static void register_service(struct fixture *fixture, uint64_t index, const char
     buffer_deinit(&command);
 }
 
-/* Two keys, one of them long and one locked, a session, a service, a coordinate. */
+/* Creates a node with a service and a coordinate, a session, and three keys: a plain one, a long
+ * one and a locked one. */
 static void make_state(struct fixture *fixture)
 {
     struct session session = {.id = session_id,
@@ -77,7 +79,7 @@ static void make_state(struct fixture *fixture)
     buffer_deinit(&batch);
 }
 
-/* What an archive of the state would bring. */
+/* Collects the records that a snapshot archive of the store would contain, and their checksum. */
 static void dump(struct fixture *fixture, struct buffer *records, struct restore_sum *sum)
 {
     struct store_txn txn;
@@ -151,9 +153,9 @@ static void restored_state_is_the_saved_one_and_indexes_rise(void **state)
 
     assert_int_equal(store_read_begin(fixture.store, &txn), 0);
     assert_true(slice_equal(entry(&txn, "a").value, text("old")));
-    assert_int_equal(entry(&txn, "a").modify_index, 32); /* It was changed in between, */
+    assert_int_equal(entry(&txn, "a").modify_index, 32); /* "a" changed after the snapshot. */
     assert_int_equal(entry(&txn, "a").create_index, 4);
-    assert_int_equal(entry(&txn, "lock").modify_index, 6); /* and this was not. */
+    assert_int_equal(entry(&txn, "lock").modify_index, 6); /* "lock" did not change. */
     assert_int_equal(entry(&txn, "lock").flags, 42);
     const struct kv_entry locked = entry(&txn, "lock");
     assert_true(uuid_equal(&locked.session, &session_id));
@@ -173,10 +175,11 @@ static void restored_state_is_the_saved_one_and_indexes_rise(void **state)
     assert_int_equal(coordinate_get(&txn, text("n1"), &coordinate), 0);
     assert_true(coordinate.height == 0.5);
     assert_int_equal(store_table_count(&txn, STORE_STAGED, &count), 0);
-    assert_int_equal(count, 1); /* Its head, for a repeated last step. */
+    /* The restore's header record remains, so that a repeated finish command is recognized. */
+    assert_int_equal(count, 1);
     store_read_end(&txn);
 
-    /* The locks work: the session's end frees the key. */
+    /* The restored lock still works: destroying the session releases the key. */
     struct buffer command = {0};
     command_encode_session_destroy(&command, &session_id, text("test"));
     assert_true(apply(&fixture, 40, &command).ok);
@@ -244,18 +247,18 @@ static void incomplete_or_contradicting_restores_change_nothing(void **state)
     assert_string_equal(result.error.text,
                         "part of the snapshot did not reach the servers; run the restore again");
 
-    /* A service without its node. */
+    /* Restore a service without its node. */
     (void)step(&fixture, 32, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&only_service), NULL);
     result = step(&fixture, 33, COMMAND_RESTORE_FINISH, &restore_id, SLICE_EMPTY, &service_sum);
     assert_int_equal(result.status, COMMAND_REFUSED);
 
-    /* Another one has begun. */
+    /* Start a second restore, which cancels the first. */
     (void)step(&fixture, 34, COMMAND_RESTORE_BEGIN, &other_id, SLICE_EMPTY, NULL);
     result = step(&fixture, 35, COMMAND_RESTORE_ADD, &restore_id, buffer_slice(&records), NULL);
     assert_int_equal(result.status, COMMAND_REFUSED);
     assert_string_equal(result.error.text,
                         "the restore was cancelled because another restore has started");
-    /* Somebody else's abort does not concern it; its own does. */
+    /* An abort applies only to the restore with the same ID. */
     (void)step(&fixture, 36, COMMAND_RESTORE_ABORT, &restore_id, SLICE_EMPTY, NULL);
     (void)step(&fixture, 37, COMMAND_RESTORE_ADD, &other_id, buffer_slice(&records), NULL);
     (void)step(&fixture, 38, COMMAND_RESTORE_ABORT, &other_id, SLICE_EMPTY, NULL);
@@ -270,7 +273,8 @@ static void incomplete_or_contradicting_restores_change_nothing(void **state)
     fixture_close(&fixture);
 }
 
-/* By its id one node can be found: the second of two could not be removed, on any server. */
+/* A node ID maps to a single node. If two nodes had the same ID, no server could deregister the
+ * second one. */
 static void two_nodes_of_one_id_are_refused(void **state)
 {
     static const char id[] = "6c0d1a5e-0000-4000-8000-000000000001";
@@ -311,7 +315,8 @@ static void two_nodes_of_one_id_are_refused(void **state)
     fixture_close(&fixture);
 }
 
-/* A leader that dies leaves it open whether its last command counts: it is sent again. */
+/* If the leader fails, the outcome of its last command is unknown and the command is sent again.
+ * Each step must therefore be idempotent. */
 static void steps_may_come_twice(void **state)
 {
     struct fixture fixture;
@@ -400,8 +405,8 @@ static void malformed_records_are_no_command(void **state)
     buffer_deinit(&command);
 }
 
-/* A node's check may name any service, which is never part of a key. Restores once refused every
- * archive that had one whose name no service can have. */
+/* Regression test: a restore rejected any archive in which a node check had a service name that was
+ * invalid for a service. That name is never part of a store key, so any value is allowed. */
 static void names_that_are_no_keys_can_be_restored(void **state)
 {
     static char long_name[CATALOG_NAME_BYTES_MAX + 1];
@@ -444,7 +449,8 @@ static void distances_are_those_of_serf(void **state)
 
     (void)state;
     assert_true(coordinate_distance(&a, &b) == 6);
-    assert_true(coordinate_distance(&a, &c) == 7); /* An adjustment below zero does not count. */
+    /* The adjustment is ignored if it would make the distance negative. */
+    assert_true(coordinate_distance(&a, &c) == 7);
 }
 
 int main(void)

@@ -1,4 +1,4 @@
-/* What a client may ask of a new session, and the command that comes of it. */
+/* Tests how a client's request for a new session is validated and turned into a command. */
 
 #include "tests/unit/support/state_fixture.h"
 
@@ -10,7 +10,7 @@
 static const struct {
     const char *node, *behavior, *ttl;
     int rc;
-    uint64_t ttl_ms; /* of what is taken */
+    uint64_t ttl_ms; /* expected TTL if the request is accepted */
     const char *fault;
 } requests[] = {
     {"n", "", "", 0, 0, ""},
@@ -57,7 +57,8 @@ static void a_request_becomes_a_command_or_a_fault(void **state)
     }
 }
 
-/* A list of checks as a word: "-" is null, "" is empty, else the only check. */
+/* Builds a list of checks from a word. "-" is the null list, "" is the empty list, and any other
+ * word is a list of that one check. */
 static struct strings list_from(struct buffer *packed, const char *word)
 {
     if (strcmp(word, "-") == 0) {
@@ -87,7 +88,7 @@ static void one_list_of_checks_counts(void **state)
         const char *old, *new, *old_after, *new_after;
     } lists[] = {
         {"serfHealth", "serfHealth", "-", "serfHealth"}, /* the defaults */
-        {"", "serfHealth", "-", ""},                     /* "Checks": [], as Patroni asks */
+        {"", "serfHealth", "-", ""},                     /* "Checks": [], as Patroni sends it */
         {"-", "web", "-", ""},
         {"web", "serfHealth", "web", "serfHealth"},
         {"serfHealth", "web", "-", "web"},

@@ -1,4 +1,5 @@
-/* Transactions: all or nothing, each operation seeing those before it, every refusal listed. */
+/* Tests the transaction command. A transaction is atomic, each operation sees the effects of those
+ * before it, and the result lists every operation that failed. */
 
 #include "tests/unit/support/state_fixture.h"
 
@@ -7,7 +8,7 @@
 static const struct uuid sid = {{1, 2, 3, 4}};
 #define SID_TEXT "01020304-0000-0000-0000-000000000000"
 
-/* One key operation; the kinds of the catalog have a table of their own below. */
+/* One key-value operation of a transaction. */
 struct step {
     const char *verb, *key, *value;
     uint64_t index;
@@ -31,7 +32,7 @@ static void put_step(struct buffer *ops, const struct step *step)
     txn_op_encode(ops, &op);
 }
 
-/* The answer as text: "ok key=value ..." or "no 1:text 2:text". */
+/* Prints the result of a transaction as "ok key=value@index ..." or as "no 1:error 2:error". */
 static void answer_print(struct buffer *out, struct slice answer)
 {
     struct reader it = reader_from(answer);
@@ -64,7 +65,8 @@ static void answer_print(struct buffer *out, struct slice answer)
     buffer_append_char(out, '\0');
 }
 
-/* Applies at `index` and demands the answer; one that refused must have left no trace. */
+/* Applies a transaction at `index` and checks its result. A failed transaction must change
+ * nothing. */
 static void apply(struct fixture *fixture, uint64_t index, const char *name, struct slice ops,
                   const char *expected)
 {
@@ -198,7 +200,8 @@ static void ended(void *context, const struct uuid *id, struct slice cause)
     ++*(unsigned *)context;
 }
 
-/* A session that ends in a transaction that is undone is alive: nobody may be told otherwise. */
+/* If a transaction ends a session and is then rolled back, the session is still alive. The observer
+ * must not be told that it ended. */
 static void an_undone_node_delete_ends_no_session(void **state)
 {
     struct txn_op node = {.kind = TXN_NODE, .verb = TXN_DELETE, .node = {.name = text("n")}};
@@ -238,7 +241,8 @@ static void an_undone_node_delete_ends_no_session(void **state)
     fixture_close(&fixture);
 }
 
-/* Bytes cut anywhere, or with more operations than allowed, are no command. */
+/* A list that is truncated at any byte, or has more than TXN_OPS_MAX operations, must be
+ * rejected. */
 static void what_is_no_list_of_operations_is_refused(void **state)
 {
     const struct step step = {"set", "key", "value", 7, SID_TEXT};

@@ -240,7 +240,7 @@ static void test_a_server_that_took_itself_out_stands_until_that_is_committed(vo
                  (struct raft_message){
                      .type = RAFT_PRE_VOTE_RESPONSE, .from = 2, .term = term, .granted = true});
     core_persist(&core, core.update.sequence);
-    assert_int_equal(core.update.role, RAFT_CANDIDATE); /* Its own vote does not count. */
+    assert_int_equal(core.update.role, RAFT_CANDIDATE); /* The server's own vote does not count. */
     core_receive(&core, (struct raft_message){
                             .type = RAFT_VOTE_RESPONSE, .from = 2, .term = term, .granted = true});
     assert_int_equal(core.update.role, RAFT_LEADER);

@@ -442,7 +442,8 @@ static void test_contradiction_where_the_log_was_compacted_is_refused(void **sta
     core_deinit(&core);
 }
 
-/* Pattern: a deposed leader removes its own, perhaps committed, entries. */
+/* Guards against a known Raft bug: a deposed leader removes its own entries, although they may be
+ * committed. */
 static void test_deposed_leader_keeps_its_log(void **state)
 {
     struct core core;

@@ -623,7 +623,8 @@ static void messages_pass_over_tcp_unchanged_even_byte_by_byte(void **state)
     memcpy(out, framed, DNS_FRAME_BYTES);
     (void)upstream_compose(&query, 0, 0, SLICE_EMPTY, out + DNS_FRAME_BYTES);
     for (size_t at = 0; at < size; at++) {
-        assert_true(at > 3 || is_silent(fd)); /* Lets the first bytes arrive separately. */
+        /* The pause makes the first bytes arrive separately. */
+        assert_true(at > 3 || is_silent(fd));
         assert_int_equal(send(upstream, out + at, 1, 0), 1);
     }
     memcpy(out, framed, DNS_FRAME_BYTES + 2); /* The client gets its own query ID back. */

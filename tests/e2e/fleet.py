@@ -94,6 +94,10 @@ class Database(patroni_nodes.Node):
         with self.server.inside():
             return super().connect(seconds)
 
+    def has_synchronous_standby(self):
+        with self.server.inside():
+            return super().has_synchronous_standby()
+
 
 class Fleet(network.NetworkCluster):
     # Patroni's. A host that is cut off for ten seconds keeps its lock: the lock's session lives for half of ttl at least.

@@ -77,7 +77,11 @@ void replica_disk_turn(struct replica *replica, uint64_t now_ms)
         if (disk->stalled) {
             log_write(LOG_INFO, REPLICA_LOG, "the disk of the Raft log is responding again");
         }
-        memset(disk, 0, sizeof(*disk));
+        /* Reset only the stall state. The log writer thread updates the other fields. */
+        disk->suspected = false;
+        disk->stalled = false;
+        disk->helpless = false;
+        disk->retry_ms = 0;
         return;
     }
     if (!disk->suspected) {

@@ -1,5 +1,6 @@
-/* The agent over a replica that is a store alone (http_fixture.h): what goes into the catalog, what
- * is kept on disk, and what wins when they differ. */
+/* Tests the agent against a fake replica that is only a store (http_fixture.h). The tests cover
+ * what the agent writes to the catalog, what it persists on disk, and which copy wins when the two
+ * differ. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -29,7 +30,7 @@ static int teardown(void **state)
     return 0;
 }
 
-/* Runs the loop until nothing of the agent's is out or due. */
+/* Runs the loop until the agent has no proposal in flight and no sync is due. */
 static void settle(struct fixture *fixture)
 {
     for (int quiet = 0; quiet < 20;) {
@@ -91,7 +92,7 @@ static void apply(struct fixture *fixture, struct buffer *command)
     buffer_deinit(command);
 }
 
-/* Someone else writes a service into the catalog, under our node. */
+/* Writes a service directly into the catalog under the agent's node, bypassing the agent. */
 static void catalog_write_service(struct fixture *fixture, const char *id, const char *name,
                                   const char *tag, bool override)
 {
@@ -278,7 +279,8 @@ static void a_ttl_that_lapses_turns_critical(void **state)
                         "critical: TTL expired (last output before timeout follows): ok");
 }
 
-/* A response time in the output must not make a command of every run. */
+/* A check's output may differ on every run, for example if it contains a response time. That alone
+ * must not cause a catalog write per run. */
 static void a_changed_output_alone_waits(void **state)
 {
     struct fixture *fixture = *state;
@@ -321,8 +323,8 @@ static void what_failed_for_want_of_a_leader_is_sent_again(void **state)
                         "batman/postgres-0 batman replica 5361");
 }
 
-/* Four commands are under way at a time. Those that the catalog refused used to be the next four
- * again, and nothing else ever had its turn. */
+/* Regression test: the agent sends four commands at a time. It used to retry rejected commands
+ * first, so four rejected commands blocked all other changes forever. */
 static void what_is_refused_holds_nothing_else_up(void **state)
 {
     static const char *const services[] = {"s1", "s2", "s3", "s4", "s5"};
@@ -336,7 +338,7 @@ static void what_is_refused_holds_nothing_else_up(void **state)
         must_register_service(fixture, text);
     }
     settle(fixture);
-    /* Behind the agent's back: a check's service is gone. */
+    /* Remove the checks' services from the catalog without the agent's knowledge. */
     for (size_t i = 0; i < 5; i++) {
         struct buffer command = {0};
 
@@ -375,7 +377,8 @@ static void what_the_catalog_has_beyond_ours_goes(void **state)
 
     settle(fixture);
     catalog_write_service(fixture, "foreign", "foreign", "t", false);
-    catalog_write_service(fixture, "consul", "consul", "t", false); /* the leader's */
+    /* The leader owns this service. */
+    catalog_write_service(fixture, "consul", "consul", "t", false);
     assert_string_equal(catalog_says(fixture, "node1", "foreign"), "foreign foreign t 0");
     compare_now(fixture);
     assert_string_equal(catalog_says(fixture, "node1", "foreign"), "");
@@ -400,7 +403,8 @@ static void what_the_catalog_lost_comes_back(void **state)
                         "critical: ");
 }
 
-/* The leader took a leaving node out of the catalog, and its agent put it back, again and again. */
+/* Regression test: the leader removed a leaving node from the catalog, and the node's agent kept
+ * registering it again. */
 static void a_node_that_leaves_does_not_come_back(void **state)
 {
     struct fixture *fixture = *state;
@@ -433,7 +437,8 @@ static void tags_changed_in_the_catalog_win_with_tag_override_only(void **state)
     assert_string_equal(catalog_says(fixture, "node1", "n"), "n n ours 0");
 }
 
-/* Patroni changes its role while a comparison runs: the catalog's old tags must not come back. */
+/* If Patroni changes its role during a full sync, the old tags in the catalog must not overwrite
+ * the new ones. */
 static void tags_on_their_way_are_not_overridden(void **state)
 {
     struct fixture *fixture = *state;
@@ -493,7 +498,7 @@ static void registrations_survive_a_restart(void **state)
     assert_int_equal(maintenance->type, AGENT_CHECK_MAINTENANCE);
 }
 
-/* The catalog's index of the service's checks: it rises with each change that anybody can see. */
+/* Returns the modify index of check `id` in the catalog, which rises with every visible change. */
 static uint64_t checks_index(struct fixture *fixture, const char *id)
 {
     struct catalog_check check;
@@ -535,7 +540,8 @@ static void write_serf_health(struct fixture *fixture, const char *status)
     buffer_deinit(&encoded);
 }
 
-/* An upgrade of the agent took healthy services out of DNS until their checks had run. */
+/* Regression test: restarting the agent for an upgrade removed healthy services from DNS until
+ * their checks had run again. */
 static void checks_keep_their_status_over_a_restart(void **state)
 {
     struct fixture *fixture = *state;
@@ -555,7 +561,8 @@ static void checks_keep_their_status_over_a_restart(void **state)
                         "passing: All checks passing.");
     for (int kept = 1; kept >= 0; kept--) {
         agent_shut(fixture);
-        if (!kept) { /* Also without the state on disk, as after a full one. */
+        /* The status also survives if it was never saved, as happens when the disk is full. */
+        if (!kept) {
             char command[128];
 
             (void)snprintf(command, sizeof(command), "rm -r %s/check-states/*", fixture->data_dir);
@@ -568,7 +575,7 @@ static void checks_keep_their_status_over_a_restart(void **state)
         assert_int_equal(checks_index(fixture, "alias"), alias_index);
     }
 
-    /* The host was gone for longer: what was true then says nothing. */
+    /* If the node was down long enough to be marked failed, the old status is discarded. */
     agent_shut(fixture);
     write_serf_health(fixture, "critical");
     agent_open(fixture);
@@ -576,7 +583,8 @@ static void checks_keep_their_status_over_a_restart(void **state)
     assert_string_equal(catalog_check_says(fixture, "node1", "service:s"), "critical: ");
 }
 
-/* Started without what was kept, it would have taken all of it out of the catalog. */
+/* An agent that started without its persisted registrations would remove all of them from the
+ * catalog. */
 static void a_folder_that_cannot_be_read_is_an_error(void **state)
 {
     struct fixture *fixture = *state;
@@ -588,10 +596,11 @@ static void a_folder_that_cannot_be_read_is_an_error(void **state)
     assert_true(rmdir(path) == 0 && mknod(path, S_IFREG | 0600, 0) == 0);
     assert_int_equal(agent_try_open(fixture, &err), AGENT_EINTERNAL);
     assert_non_null(strstr(err.text, "/checks: Not a directory"));
-    agent_shut(fixture); /* What the failed start has left on the loop. */
+    agent_shut(fixture); /* Release what the failed start left on the loop. */
 }
 
-/* Tags that were changed in the catalog while we were down (EnableTagOverride). */
+/* With EnableTagOverride, tags that were changed in the catalog while the agent was down win over
+ * the persisted tags. */
 static void the_catalogs_tags_win_over_kept_ones(void **state)
 {
     struct fixture *fixture = *state;
@@ -636,7 +645,8 @@ static void the_configuration_wins_and_can_change(void **state)
     assert_string_equal(err.text, "Missing service name");
     json_decref(changed.services);
     settle(fixture);
-    assert_string_equal(catalog_says(fixture, "node1", "t"), "t t  2"); /* Nothing of it counts. */
+    /* No part of the failed reload took effect. */
+    assert_string_equal(catalog_says(fixture, "node1", "t"), "t t  2");
 }
 
 static void a_service_that_stays_critical_is_taken_out(void **state)
@@ -652,7 +662,8 @@ static void a_service_that_stays_critical_is_taken_out(void **state)
                      AGENT_OK);
     struct agent_check *check = agent_check_find(fixture->agent, SLICE_LITERAL("service:s"));
     const uint64_t now_ms = uv_now(fixture->http.server.loop);
-    /* 1 s counts as a minute. (The clock of a machine that has just started may be younger.) */
+    /* The 1 s timeout is raised to the minimum of one minute. On a machine that has just booted,
+     * now_ms may be less than a minute. */
     assert_true(check->critical_since_ms > 0);
     agent_reap(fixture->agent);
     assert_non_null(agent_service_find(fixture->agent, SLICE_LITERAL("s")));
@@ -754,7 +765,8 @@ static bool is_stored(const struct fixture *fixture)
     return store == NULL || agent_store_written(store) == agent_store_asked(store);
 }
 
-/* Registers a service, which is kept on disk; its command waits for fake_turn. */
+/* Registers a service and waits until it is on disk. Its catalog command stays pending until
+ * fake_turn() is called. */
 static void hold_service(struct fixture *fixture, const char *text)
 {
     fixture->http.replica.hold = true;
@@ -764,7 +776,8 @@ static void hold_service(struct fixture *fixture, const char *text)
     }
 }
 
-/* A service was not in the catalog yet when its registration was answered. */
+/* Regression test: the response to a registration was sent before the service was in the
+ * catalog. */
 static void a_change_can_be_waited_for_until_the_catalog_has_it(void **state)
 {
     struct fixture *fixture = *state;
@@ -772,11 +785,12 @@ static void a_change_can_be_waited_for_until_the_catalog_has_it(void **state)
     struct waiting second = {.waiter = {.on_wake = on_wake}};
 
     settle(fixture);
-    assert_false(agent_wait_synced(fixture->agent, &first.waiter)); /* It has all. */
+    assert_false(agent_wait_synced(fixture->agent, &first.waiter)); /* Nothing is pending. */
     hold_service(fixture, "{\"Name\":\"s\",\"Port\":1}");
     assert_true(agent_wait_synced(fixture->agent, &first.waiter));
-    must_register_service(fixture, "{\"Name\":\"s\",\"Port\":2}"); /* What comes later is not */
-    must_register_service(fixture, "{\"Name\":\"t\"}");            /* waited for. */
+    /* The first waiter does not wait for the next two changes, which are made after it started. */
+    must_register_service(fixture, "{\"Name\":\"s\",\"Port\":2}");
+    must_register_service(fixture, "{\"Name\":\"t\"}");
     assert_true(agent_wait_synced(fixture->agent, &second.waiter));
     assert_int_equal(first.wakes, 0);
     fake_turn(&fixture->http.replica.turn);
@@ -792,7 +806,8 @@ static void a_change_can_be_waited_for_until_the_catalog_has_it(void **state)
     assert_string_equal(catalog_says(fixture, "node1", "s"), "s s  2");
 }
 
-/* An agent that was killed just after it had answered did not know the service any more. */
+/* Regression test: an agent that was killed right after it confirmed a registration lost the
+ * service. */
 static void a_change_can_be_waited_for_until_it_is_on_disk(void **state)
 {
     struct fixture *fixture = *state;
@@ -800,7 +815,7 @@ static void a_change_can_be_waited_for_until_it_is_on_disk(void **state)
 
     settle(fixture);
     assert_non_null(fixture->agent->store);
-    fixture->agent->sync_is_late = true; /* No catalog is in reach. */
+    fixture->agent->sync_is_late = true; /* Pretend that the catalog is unreachable. */
     must_register_service(fixture, "{\"Name\":\"s\"}");
     assert_false(is_stored(fixture));
     assert_true(agent_wait_synced(fixture->agent, &waiting.waiter));
@@ -810,7 +825,7 @@ static void a_change_can_be_waited_for_until_it_is_on_disk(void **state)
     }
 }
 
-/* Registering succeeds without a leader. */
+/* A registration must succeed even if the cluster has no leader. */
 static void nobody_waits_for_a_catalog_out_of_reach(void **state)
 {
     struct fixture *fixture = *state;
@@ -829,7 +844,8 @@ static void nobody_waits_for_a_catalog_out_of_reach(void **state)
     fake_turn(&fixture->http.replica.turn);
 
     hold_service(fixture, "{\"Name\":\"t\"}");
-    assert_true(agent_wait_synced(fixture->agent, &failed.waiter)); /* It was in reach again. */
+    /* The catalog is reachable again. */
+    assert_true(agent_wait_synced(fixture->agent, &failed.waiter));
     fixture->http.replica.failure = REPLICA_ENOLEADER;
     fixture->http.replica.hold = false;
     fake_turn(&fixture->http.replica.turn);
@@ -837,7 +853,7 @@ static void nobody_waits_for_a_catalog_out_of_reach(void **state)
     assert_false(agent_wait_synced(fixture->agent, &next.waiter));
 }
 
-/* Answers may come after the agent is gone. */
+/* The results of pending commands may arrive after the agent has been freed. */
 static void the_agent_can_go_with_commands_on_their_way(void **state)
 {
     struct fixture *fixture = *state;
@@ -846,7 +862,7 @@ static void the_agent_can_go_with_commands_on_their_way(void **state)
     fixture->http.replica.hold = true;
     must_register_service(fixture, PATRONI);
     must_register_service(fixture, "{\"Name\":\"s\"}");
-    fixture->agent->full_due_ms = 0; /* And a read is waiting. */
+    fixture->agent->full_due_ms = 0; /* Leave a catalog read pending as well. */
     for (int i = 0;
          i < 60000 && (fixture->agent->proposals_in_flight < 2 || fixture->agent->fetch == NULL);
          i++) {
@@ -859,8 +875,9 @@ static void the_agent_can_go_with_commands_on_their_way(void **state)
     fixture->http.replica.hold = false;
 }
 
-/* Without a leader, a write fails while the catalog is being read, and makes the next comparison
- * due. The timer then set itself for a time in the past, again and again: the process hung. */
+/* Regression test: without a leader, a write can fail during a catalog read and make the next full
+ * sync due. The sync timer then rearmed itself endlessly with a time in the past, and the process
+ * hung. */
 static void a_comparison_that_is_due_during_another_waits_for_it(void **state)
 {
     struct fixture *fixture = *state;
@@ -876,7 +893,7 @@ static void a_comparison_that_is_due_during_another_waits_for_it(void **state)
     const bool spins = uv_is_active((uv_handle_t *)&agent->sync_timer) &&
                        uv_timer_get_due_in(&agent->sync_timer) == 0;
 
-    agent->full_due_ms = UINT64_MAX; /* So that a failure does not hang the test. */
+    agent->full_due_ms = UINT64_MAX; /* Keep a failing test from hanging. */
     fixture->http.replica.hold = false;
     assert_false(spins);
     assert_true(agent->fetch_again);
@@ -887,8 +904,8 @@ static void on_settled(void *context)
     ++*(int *)context;
 }
 
-/* After a failover on another host the database here is no primary any more, and its check says so.
- * Until the catalog knows, this node must not be named again. */
+/* While this node was cut off, a failover may have made another database the primary. The node must
+ * not be advertised again until its checks have run and the catalog has their results. */
 static void who_was_cut_off_is_settled_when_the_catalog_has_what_is_true(void **state)
 {
     struct fixture *fixture = *state;
@@ -897,7 +914,7 @@ static void who_was_cut_off_is_settled_when_the_catalog_has_what_is_true(void **
     fixture->agent->on_settled = on_settled;
     fixture->agent->context = &settled;
     settle(fixture);
-    assert_int_equal(settled, 1); /* It begins as one that was cut off. */
+    assert_int_equal(settled, 1); /* A new agent is treated like one that was cut off. */
     must_register_service(fixture, "{\"name\":\"db\",\"check\":{\"tcp\":\"127.0.0.1:1\","
                                    "\"interval\":\"1h\",\"status\":\"passing\"}}");
     settle(fixture);

@@ -1,4 +1,4 @@
-/* A reload that fails half-way leaves the agent's services and checks as they were. */
+/* Tests that a reload that fails halfway leaves the agent's services and checks unchanged. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -26,8 +26,9 @@ static int teardown(void **state)
     return 0;
 }
 
-/* Symptom: the check without a name ended the reload amid the list, and what came behind it, though
- * defined before and after, was removed; what came before it was there already. */
+/* Regression test: a check without a name aborted the reload in the middle of the list. Earlier
+ * definitions had already been applied, and later ones were removed even though both the old and
+ * the new configuration contained them. */
 static void a_failed_reload_leaves_all_as_it_was(void **state)
 {
     struct fixture *fixture = *state;
@@ -57,8 +58,8 @@ static void a_failed_reload_leaves_all_as_it_was(void **state)
     json_decref(config.checks);
 }
 
-/* Symptom: a file that started Consul (GitLab's package has the status "failing") stopped our
- * start. Such a check is critical until it has run. */
+/* Regression test: Proconsul refused to start with a file that Consul accepts (GitLab's package
+ * sets the status "failing"). A check with an unknown status is critical until it has run. */
 static void files_may_say_what_consul_takes_there_only(void **state)
 {
     struct fixture *fixture = *state;

@@ -1,5 +1,5 @@
-/* What the agent keeps on disk, over a disk that hangs: the first file to be written is a pipe that
- * nobody reads. */
+/* Tests how the agent persists its registrations when the disk hangs. To simulate the hang, the
+ * first file to be written is a FIFO that has no reader. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -24,9 +24,9 @@ struct fixture {
     uv_loop_t loop;
     struct agent_store *store;
     char dir[64];
-    char pipe[512]; /* what the disk hangs in */
-    size_t count;   /* of the objects that were loaded, */
-    char text[64];  /* and what the last one says */
+    char pipe[512]; /* path of the FIFO that blocks the write */
+    size_t count;   /* number of objects loaded */
+    char text[64];  /* "Text" field of the last object loaded */
 };
 
 static int setup(void **state)
@@ -97,7 +97,7 @@ static void load(struct fixture *fixture)
                      0);
 }
 
-/* The next file that is written is that of "first", and its write does not end. */
+/* Starts a write of the object "first" that blocks until go_on() is called. */
 static void hang(struct fixture *fixture)
 {
     char folder[128];
@@ -128,8 +128,8 @@ static void go_on(struct fixture *fixture)
     (void)close(fd);
 }
 
-/* Symptom: a service that registered itself again every few seconds filled the memory while the
- * disk hung. */
+/* Regression test: while the disk hung, a service that registered again every few seconds filled
+ * the memory with queued writes. */
 static void what_waits_for_the_disk_gives_way_to_what_comes_later(void **state)
 {
     struct fixture *fixture = *state;
@@ -161,7 +161,7 @@ static void what_waits_for_the_disk_is_bounded(void **state)
     go_on(fixture);
     load(fixture);
     assert_in_range(fixture->count, 1, 32);
-    put(fixture, "later", "", MIB); /* There is room again. */
+    put(fixture, "later", "", MIB); /* The queue has free space again. */
     const size_t before = fixture->count;
 
     written(fixture);
@@ -169,7 +169,7 @@ static void what_waits_for_the_disk_is_bounded(void **state)
     assert_int_equal(fixture->count, before + 1);
 }
 
-/* Symptom: what a request of nearly 1 MiB had registered was gone after the next start. */
+/* Regression test: a registration of nearly 1 MiB was lost at the next start. */
 static void what_a_request_can_bring_is_read_again(void **state)
 {
     struct fixture *fixture = *state;

@@ -1,5 +1,6 @@
-/* Durations are read and printed as Go's time package does, error texts included: Patroni and other
- * clients send them, and Consul's users know its messages. Expected values come from Go 1.15. */
+/* Tests that durations are parsed and formatted as by Go's time package, including the error texts.
+ * Patroni and other clients send such durations, and Consul's users know these errors. The expected
+ * values come from Go 1.15. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -72,7 +73,7 @@ static void test_duration_parse_gives_go_values_and_errors(void **state)
         }
         if (!ok) {
             assert_string_equal(err.text, parse_cases[i].expected_error);
-            assert_int_equal(ns, -1); /* written on success only */
+            assert_int_equal(ns, -1); /* The output is written only on success. */
         }
     }
 }
@@ -131,7 +132,8 @@ static void test_duration_format_and_parse_are_inverse(void **state)
 
         duration_format(ns, text, sizeof(text));
         if (!duration_parse(slice_from_text(text), &again, &err) || again != ns) {
-            /* Fractions go through floating point: hours of nanoseconds still fit exactly. */
+            /* Fractions are parsed in floating point, which still represents several hours in
+             * nanoseconds exactly. */
             fail_msg("%lld printed as %s read as %lld", (long long)ns, text, (long long)again);
         }
     }

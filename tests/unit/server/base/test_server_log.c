@@ -1,4 +1,5 @@
-/* The log: one event is one line in Consul's form, whatever text a stranger put into it. */
+/* Tests that each log event becomes exactly one line in Consul's format, even if it contains text
+ * from an untrusted client. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -14,7 +15,7 @@
 
 #include "server/base/log.h"
 
-/* Standard error as a pipe, around one test. */
+/* Redirects standard error to a pipe for the duration of one test. */
 struct capture {
     int saved;
     int reader;
@@ -73,8 +74,8 @@ static void test_control_bytes_are_escaped(void **state)
     (void)state;
     log_level_set(LOG_INFO);
     capture_begin(&capture);
-    /* U+009B, "é" and U+00A0, which are C2 or C3 with something else, and bytes that are no UTF-8.
-     */
+    /* The text includes the control character U+009B, the printable characters "é" and U+00A0
+     * (whose encodings look similar), and a byte that is not valid UTF-8. */
     log_write(LOG_WARN, "agent", "key=%s",
               "a\nb\tc\x1b[31m\x7f\xc2\x9b\x33"
               "1m\xc3\xa9\xc2\xa0\xc2");
@@ -91,7 +92,7 @@ static void test_a_long_text_is_cut_to_one_line(void **state)
     struct capture capture;
 
     (void)state;
-    memset(big, '\x01', sizeof(big) - 1); /* each needs four bytes when escaped */
+    memset(big, '\x01', sizeof(big) - 1); /* Each byte takes four bytes when escaped. */
     log_level_set(LOG_INFO);
     capture_begin(&capture);
     log_write(LOG_ERROR, "agent", "%s", big);
@@ -100,7 +101,7 @@ static void test_a_long_text_is_cut_to_one_line(void **state)
     assert_ptr_equal(strchr(text, '\n'), text + size - 1);
 }
 
-/* The last event that the tap was given. */
+/* The last event that the log tap received. */
 struct tapped {
     size_t fields;
     size_t message_bytes;
@@ -111,7 +112,7 @@ static void tap(void *context, const struct log_event *event)
     *(struct tapped *)context = (struct tapped){event->field_count, event->message.size};
 }
 
-/* Where a long value was cut off, nobody knows where the next one would stand. */
+/* Once a long value is truncated, the positions of the later fields are unknown. */
 static void test_a_text_that_was_cut_off_has_no_fields(void **state)
 {
     static char text[LOG_TEXT_BYTES_MAX];
@@ -158,7 +159,7 @@ static void test_levels_are_named_as_consul_names_them(void **state)
     assert_int_equal(level, LOG_DEBUG);
     assert_false(log_level_parse("", &level));
     assert_false(log_level_parse("debugging", &level));
-    assert_int_equal(level, LOG_DEBUG); /* written on success only */
+    assert_int_equal(level, LOG_DEBUG); /* The output is written only on success. */
 }
 
 int main(void)

@@ -1,5 +1,5 @@
-/* The metrics registry: what is counted is told, per interval and in total, as Consul and
- * Prometheus write it, whoever counts. */
+/* Tests the metrics registry. Values recorded by any thread are reported per interval and in total,
+ * in Consul's JSON format and in the Prometheus format. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -42,7 +42,8 @@ static json_t *read_json(struct metrics *metrics)
     return json;
 }
 
-/* The member `name` of a list in the answer; NULL if it is not there. */
+/* Returns the item called `name` from the given list in the JSON report, or NULL if there is
+ * none. */
 static const json_t *find(const json_t *json, const char *list, const char *name)
 {
     size_t i;
@@ -81,7 +82,7 @@ static void the_first_interval_shows_what_is_there_and_later_ones_what_was(void 
     assert_true(number(find(json, "Counters", "consul.raft.apply"), "Sum") == 3);
     json_decref(json);
 
-    metrics_turn(metrics, 1000 + METRICS_INTERVAL_MS - 1, 50); /* Too early. */
+    metrics_turn(metrics, 1000 + METRICS_INTERVAL_MS - 1, 50); /* The interval has not ended yet. */
     metrics_turn(metrics, 1000 + METRICS_INTERVAL_MS, 60);
     metrics_count(metrics, METRIC_RAFT_APPLY, 5);
     json = read_json(metrics);
@@ -98,7 +99,7 @@ static void the_first_interval_shows_what_is_there_and_later_ones_what_was(void 
 
     metrics_turn(metrics, 1000 + 3 * METRICS_INTERVAL_MS, 80);
     json = read_json(metrics);
-    assert_null(find(json, "Counters", "consul.raft.apply")); /* Nothing occurred. */
+    assert_null(find(json, "Counters", "consul.raft.apply")); /* The interval had no events. */
     json_decref(json);
     metrics_free(metrics);
 }
@@ -119,7 +120,7 @@ static void a_sample_has_consuls_statistics(void **state)
     assert_true(number(sample, "Min") == 2);
     assert_true(number(sample, "Max") == 9);
     assert_true(number(sample, "Mean") == 5);
-    /* The sample's deviation: the root of 32 / 7. */
+    /* The sample standard deviation is sqrt(32 / 7). */
     assert_true(fabs(number(sample, "Stddev") - sqrt(32.0 / 7)) < 1e-9);
     json_decref(json);
     metrics_free(metrics);
@@ -190,7 +191,7 @@ static void labels_are_told_in_both_formats(void **state)
     assert_non_null(strstr(out.data, "\nconsul_x_kvs_count{op=\"\\\"c\\\\\"} 1\n"));
     const char *type = strstr(out.data, "# TYPE consul_x_kvs ");
     assert_non_null(type);
-    assert_null(strstr(type + 1, "# TYPE consul_x_kvs ")); /* once for both */
+    assert_null(strstr(type + 1, "# TYPE consul_x_kvs ")); /* Both series share one TYPE line. */
     buffer_deinit(&out);
     metrics_free(metrics);
 }
@@ -216,7 +217,7 @@ static void prometheus_sees_totals_over_all_intervals(void **state)
     metrics_free(metrics);
 }
 
-/* Reads a quantile's value off the text. */
+/* Returns the number that follows `line` in the Prometheus output. */
 static double quantile(struct metrics *metrics, const char *line)
 {
     struct buffer out = {0};
@@ -258,7 +259,7 @@ static void values_out_of_all_scales_do_no_harm(void **state)
     for (size_t i = 0; i < sizeof(values) / sizeof(values[0]); i++) {
         metrics_sample(metrics, METRIC_KVS_APPLY, values[i]);
         metrics_gauge(metrics, METRIC_RAFT_PEERS, values[i]);
-        json_decref(read_json(metrics)); /* Stays JSON. */
+        json_decref(read_json(metrics)); /* The output must still be valid JSON. */
         exposed(metrics, &out);
     }
     buffer_deinit(&out);

@@ -1,5 +1,5 @@
-/* Who follows the log: gets what its level asks for, from all threads, in order, and a word about
- * what was too much. */
+/* Tests the log monitor. Each client receives the events at or above its level, from all threads
+ * and in order, and is notified of the number of dropped events. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -16,12 +16,12 @@
 #include "server/base/monitor.h"
 
 struct follower {
-    struct monitor_client client; /* first */
+    struct monitor_client client; /* must be the first member */
     struct monitor *monitor;
     unsigned events;
     uint64_t dropped;
     unsigned closes;
-    unsigned next[8]; /* by thread: what comes next */
+    unsigned next[8]; /* next expected line number for each thread */
     char last[64];
     bool remove_itself;
 };
@@ -40,7 +40,7 @@ static void on_event(struct monitor_client *client, const struct log_event *even
     (void)snprintf(follower->last, sizeof(follower->last), "%.63s", event->text);
     assert_string_equal(event->module, "test");
     if (sscanf(event->text, "thread=%u number=%u", &thread, &number) == 2) {
-        assert_int_equal(number, follower->next[thread]); /* in the thread's order */
+        assert_int_equal(number, follower->next[thread]); /* Each thread's lines arrive in order. */
         follower->next[thread]++;
     }
     if (follower->remove_itself) {
@@ -73,7 +73,7 @@ static void on_timer(uv_timer_t *timer)
     (void)timer;
 }
 
-/* One turn of the loop, in which something else goes on: the monitor alone keeps no loop going. */
+/* Runs the loop once. A dummy timer keeps the loop alive, because the monitor alone does not. */
 static void turn(uv_loop_t *loop)
 {
     uv_timer_t timer;
@@ -109,10 +109,10 @@ static void each_gets_what_its_level_asks_for_whatever_the_servers_is(void **sta
     assert_int_equal(warn.events, 1);
     assert_string_equal(warn.last, "warn");
     monitor_remove(monitor, &debug.client);
-    assert_false(log_enabled(LOG_DEBUG)); /* Nobody asks any more. */
+    assert_false(log_enabled(LOG_DEBUG)); /* No client wants debug events any more. */
     assert_true(log_enabled(LOG_WARN));
     log_write(LOG_WARN, "test", "last");
-    monitor_free(monitor); /* What was logged is told before. */
+    monitor_free(monitor); /* Pending events are delivered before the clients are closed. */
     assert_string_equal(warn.last, "last");
     assert_int_equal(warn.closes, 1);
     assert_int_equal(debug.closes, 0);

@@ -1,5 +1,5 @@
-/* Health probes against a server on the same loop that says what each case wants: what is told of
- * good, bad, hostile and silent answers. */
+/* Tests HTTP and TCP health probes against a scripted server on the same loop. The tests check the
+ * reported status and output for good, bad, malicious and missing responses. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -15,15 +15,15 @@
 
 #include "server/check/probe.h"
 
-enum { TIMEOUT_MS = 60000 }; /* where there is an answer */
+enum { TIMEOUT_MS = 60000 }; /* probe timeout for the cases that expect a response */
 
 struct peer {
     uv_loop_t loop;
     uv_tcp_t listener;
     uint16_t port;
-    const char *answer; /* NULL: says nothing, keeps the connection */
-    const char *second; /* answer to the second connection, NULL: the same */
-    bool stalls;        /* keeps the connection behind its answer */
+    const char *answer; /* NULL to send nothing and leave the connection open */
+    const char *second; /* response on later connections; NULL to repeat `answer` */
+    bool stalls;        /* leave the connection open after the response */
     unsigned connections;
     char request[4096];
     size_t request_bytes;
@@ -138,7 +138,7 @@ static void peer_shut(struct peer *peer)
 {
     uv_close((uv_handle_t *)&peer->listener, NULL);
     (void)uv_run(&peer->loop, UV_RUN_DEFAULT);
-    assert_int_equal(uv_loop_close(&peer->loop), 0); /* No handle and no probe was left. */
+    assert_int_equal(uv_loop_close(&peer->loop), 0); /* No handle or probe has leaked. */
 }
 
 static void on_done(void *context, enum probe_status status, struct slice output)
@@ -157,7 +157,7 @@ static void run(struct peer *peer, const struct probe_spec *spec, struct outcome
 {
     memset(outcome, 0, sizeof(*outcome));
     assert_non_null(probe_start(&peer->loop, spec, on_done, outcome));
-    assert_false(outcome->done); /* Never from inside. */
+    assert_false(outcome->done); /* probe_start() never calls the callback itself. */
     while (!outcome->done) {
         (void)uv_run(&peer->loop, UV_RUN_ONCE);
     }
@@ -168,7 +168,8 @@ static void probe_tells_what_the_server_answered(void **state)
     static const struct {
         const char *name, *answer;
         enum probe_status status;
-        const char *output; /* behind "HTTP GET <url>: " or `Get "<url>": ` */
+        /* text after "HTTP GET <url>: "; NULL to expect a `Get "<url>": ` error */
+        const char *output;
     } cases[] = {
         {"passing", "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi", PROBE_PASSING,
          "200 OK Output: hi"},
@@ -272,12 +273,12 @@ static void probe_follows_a_redirect(void **state)
     peer_shut(&peer);
 }
 
-/* Who asks for a redirect may be told the check's address, but not what the check's own host is
- * told. Go's client does so, too. */
+/* A probe follows a redirect to another host, but does not send it the credentials meant for the
+ * original host. Go's HTTP client behaves the same way. */
 static void probe_keeps_its_credentials_from_other_hosts(void **state)
 {
     static const struct {
-        const char *name, *status, *location; /* "%u": the port */
+        const char *name, *status, *location; /* "%u" in `location` stands for the port */
         bool secret, host, body;
     } cases[] = {
         {"path", "302 Found", "/b", true, true, false},
@@ -375,7 +376,8 @@ static void probe_keeps_the_end_of_a_long_answer(void **state)
     peer_shut(&peer);
 }
 
-/* Symptom: a service that hung amid its answer was well, by the status that it had begun with. */
+/* Regression test: a service that hung in the middle of its response passed the check, because it
+ * had already sent a good status line. */
 static void probe_gives_up_on_silence(void **state)
 {
     static const struct {
@@ -400,7 +402,8 @@ static void probe_gives_up_on_silence(void **state)
         peer.answer = cases[i].answer;
         peer.stalls = true;
         (void)snprintf(url, sizeof(url), "http://127.0.0.1:%u/", (unsigned)peer.port);
-        /* Enough for the first half; where it is not, silence ends the check all the same. */
+        /* 200 ms is normally enough to receive the partial response. If it is not, the check still
+         * times out, which is the expected result. */
         const struct probe_spec spec = {.http = slice_from_text(url), .timeout_ms = 200};
         run(&peer, &spec, &outcome);
         assert_int_equal(outcome.status, PROBE_CRITICAL);
@@ -409,7 +412,7 @@ static void probe_gives_up_on_silence(void **state)
     }
 }
 
-/* Symptom: a check with a name and password in its address was never asked. */
+/* Regression test: a check whose URL contained a user name and password never sent its request. */
 static void probe_sends_the_credentials_of_its_url(void **state)
 {
     static const struct {
@@ -470,7 +473,8 @@ static void probe_connects_over_tcp(void **state)
     (void)snprintf(expected, sizeof(expected), "TCP connect %s: Success", target);
     assert_string_equal(outcome.output, expected);
 
-    /* A port that is held without listening refuses: nobody else can be given it. */
+    /* A port that is bound but not listening refuses connections, and no other process can take it
+     * during the test. */
     struct sockaddr_in address;
     uv_tcp_t held;
     int size = sizeof(address);
@@ -529,7 +533,7 @@ static void probe_tells_what_cannot_be_asked(void **state)
     }
 }
 
-/* A check is deregistered at any moment of its run. */
+/* A check can be deregistered at any point while its probe is running. */
 static void probe_can_be_cancelled_at_any_turn(void **state)
 {
     (void)state;
@@ -569,6 +573,6 @@ int main(void)
         cmocka_unit_test(probe_can_be_cancelled_at_any_turn),
     };
 
-    (void)signal(SIGPIPE, SIG_IGN); /* As the server does. */
+    (void)signal(SIGPIPE, SIG_IGN); /* The server ignores SIGPIPE too. */
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

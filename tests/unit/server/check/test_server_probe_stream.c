@@ -1,5 +1,5 @@
-/* HTTPS checks over real connections to a TLS server on the same loop: what a check says when the
- * connection breaks behind the answer's head, and before it. */
+/* Tests HTTPS checks over real connections to a TLS server on the same loop. The tests check the
+ * result when the connection breaks before or after the response headers. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -15,13 +15,13 @@
 #include "server/check/probe.h"
 #include "tests/unit/support/tls_fixture.h"
 
-/* One connection, answered once, and then broken. */
+/* A server that accepts one connection, sends one response and then breaks the TLS stream. */
 struct server {
     uv_loop_t loop;
     uv_tcp_t listener;
     uv_tcp_t tcp;
     struct tls_peer peer;
-    const char *answer; /* NULL: none, the garbage alone */
+    const char *answer; /* NULL to send only the invalid record */
     uint16_t port;
     bool answered;
     char buffer[64 * 1024];
@@ -44,7 +44,7 @@ static void server_flush(struct server *server)
     }
 }
 
-/* A record that no key has encrypted. */
+/* Breaks the connection by sending a TLS record that cannot be decrypted. */
 static void server_break(struct server *server)
 {
     char record[5 + 32] = "\x17\x03\x03\x00\x20";
@@ -119,7 +119,7 @@ static void server_shut(struct server *server)
     uv_close((uv_handle_t *)&server->listener, NULL);
     uv_close((uv_handle_t *)&server->tcp, NULL);
     (void)uv_run(&server->loop, UV_RUN_DEFAULT);
-    assert_int_equal(uv_loop_close(&server->loop), 0); /* No handle of a stream was left. */
+    assert_int_equal(uv_loop_close(&server->loop), 0); /* No stream has leaked a handle. */
     tls_peer_shut(&server->peer);
 }
 
@@ -138,7 +138,8 @@ static void on_done(void *context, enum probe_status status, struct slice output
     assert_true(slice_copy_text(output, outcome->output, sizeof(outcome->output)));
 }
 
-/* A status that was told was lost when the connection broke behind it. */
+/* Regression test: the probe discarded a status that it had already received if the connection
+ * broke afterwards. */
 static void a_broken_connection_counts_until_the_head_is_there(void **state)
 {
     static const struct {
@@ -187,6 +188,6 @@ int main(void)
         cmocka_unit_test(a_broken_connection_counts_until_the_head_is_there),
     };
 
-    (void)signal(SIGPIPE, SIG_IGN); /* As the server does. */
+    (void)signal(SIGPIPE, SIG_IGN); /* The server ignores SIGPIPE too. */
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

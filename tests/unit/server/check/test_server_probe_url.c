@@ -1,4 +1,4 @@
-/* What checks ask, taken apart, and where redirects lead. */
+/* Tests how the URLs of health checks are parsed and how redirects are resolved. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -46,7 +46,8 @@ static void a_url_has_parts(void **state)
     }
 }
 
-/* Go's client resolves what Location says; a relative one was once asked as if it were a URL. */
+/* The Location header is resolved against the request URL, as in Go's HTTP client. A relative
+ * location used to be requested as if it were a complete URL. */
 static void a_redirect_leads_where_rfc_3986_says(void **state)
 {
     static const struct {

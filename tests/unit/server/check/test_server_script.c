@@ -1,5 +1,5 @@
-/* Script checks: the status that an exit means, the output that is kept, and that nothing of a
- * script outlives its time. */
+/* Tests script checks: how the exit status maps to a check status, how much output is retained, and
+ * that no process of a script survives its timeout. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -39,7 +39,7 @@ static void on_ended(void *context)
 {
     struct outcome *outcome = context;
 
-    assert_int_equal(outcome->reports, 1); /* The report came first. */
+    assert_int_equal(outcome->reports, 1); /* The result is reported before the script ends. */
     outcome->ends++;
 }
 
@@ -57,7 +57,7 @@ static struct script *start(uv_loop_t *loop, struct outcome *outcome, json_t *ar
     return script;
 }
 
-/* Runs one to its end. */
+/* Runs a script to completion. */
 static void run(struct outcome *outcome, json_t *args, uint64_t timeout_ms,
                 uint64_t output_bytes_max)
 {
@@ -103,7 +103,8 @@ static void the_exit_status_is_the_checks(void **state)
     }
 }
 
-/* The server's own limit is raised to what the system grants. */
+/* The server raises its own open file limit to the system's maximum, so a script needs a separate
+ * limit. */
 static void a_script_may_open_as_many_files_as_it_is_given(void **state)
 {
     json_t *args = shell("until [ $(ulimit -n) = 123 ]; do sleep 0.01; done; ulimit -n");
@@ -174,7 +175,7 @@ static bool is_alive(long pid)
     return name_end != NULL && name_end[2] != 'Z';
 }
 
-/* The number that a script has written to the file, once it has. */
+/* Returns the pid that a script wrote to the file, or 0 if it has not written one. */
 static long read_pid(const char *path)
 {
     long pid = 0;
@@ -203,15 +204,15 @@ static void its_time_over_the_whole_group_is_killed(void **state)
     run(&outcome, shell(text), 300, 4096);
     assert_int_equal(outcome.status, PROBE_CRITICAL);
     assert_string_equal(outcome.output, "Timed out (300ms) running check");
-    const long child = read_pid(path); /* 0: it was killed before it had one. */
+    const long child = read_pid(path); /* 0 if the script was killed before it forked */
     for (int i = 0; child != 0 && is_alive(child); i++) {
-        assert_true(i < 6000); /* Dies when the kernel comes to it. */
+        assert_true(i < 6000); /* The kernel may take a moment to end the process. */
         usleep(10000);
     }
     assert_int_equal(unlink(path), 0);
 }
 
-/* It holds the pipe, and writes until that is closed. */
+/* The child keeps the output pipe open and writes to it until the read end is closed. */
 static void a_child_that_outlives_it_is_not_waited_for(void **state)
 {
     struct outcome outcome;

@@ -1,4 +1,4 @@
-/* How commands reach their server, and what they say when they cannot. */
+/* Tests how CLI commands connect to the agent, and the errors that they print when they cannot. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -24,7 +24,8 @@
 #include "server/cli/cli_client.h"
 #include "tests/unit/support/tls_fixture.h"
 
-/* A command that was called with options that name a server; a value of NULL is none. */
+/* Fills `call` with the connection options in `pairs` (name, value). A pair whose value is NULL is
+ * skipped. */
 static void name_server(struct cli_call *call, const char *const pairs[][2], size_t count)
 {
     static const struct cli_command command = {.name = "test"};
@@ -57,11 +58,11 @@ static void a_socket_that_cannot_be_reached_is_named_with_the_reason(void **stat
 {
     static const struct {
         const char *path;
-        size_t more; /* letters behind it */
+        size_t more; /* number of letters appended to `path` */
         const char *reason;
     } cases[] = {
         {"/nowhere/", 10, "connect: no such file or directory"},
-        {"/nowhere/", 98, "connect: no such file or directory"}, /* the longest that fits */
+        {"/nowhere/", 98, "connect: no such file or directory"}, /* longest path that fits */
         {"/nowhere/", 99, "connect: name too long"},
         {"/nowhere/", 180, "connect: name too long"},
     };
@@ -82,7 +83,7 @@ static void a_socket_that_cannot_be_reached_is_named_with_the_reason(void **stat
     }
 }
 
-/* Symptom: "connect: Success". */
+/* Regression test: the error used to be "connect: Success". */
 static void a_socket_that_cannot_be_made_is_told_with_the_reason(void **state)
 {
     struct rlimit limit;
@@ -98,13 +99,13 @@ static void a_socket_that_cannot_be_made_is_told_with_the_reason(void **state)
     assert_non_null(strstr(err.text, "too many open files"));
 }
 
-/* Go's ways to write an address. */
+/* Addresses are accepted in the same forms as in Go. */
 static void an_address_is_taken_apart_as_in_go(void **state)
 {
     static const struct {
         const char *address, *expected;
     } cases[] = {
-        {"[::1%nowhere0]", "lookup ::1%nowhere0: "}, /* no port: 80 */
+        {"[::1%nowhere0]", "lookup ::1%nowhere0: "}, /* The port defaults to 80. */
         {":1", "dial tcp :1: connect: connection refused"},
         {"http://127.0.0.1:1", "dial tcp 127.0.0.1:1: connect: connection refused"},
         {"tcp://127.0.0.1:1", "Unknown protocol scheme: tcp"},
@@ -121,8 +122,9 @@ static void an_address_is_taken_apart_as_in_go(void **state)
     }
 }
 
-/* Symptom: -cleanup-dead-servers=1 was no value, and a number beyond 64 bits the largest of them.
- * What is taken fails here only since there is no server. */
+/* Regression test: -cleanup-dead-servers=1 was rejected, and a number that overflows 64 bits was
+ * read as the maximum. Commands with an accepted value fail here only because there is no
+ * server. */
 static void autopilot_takes_the_values_that_go_takes(void **state)
 {
     static char address[] = "-http-addr=unix:///nowhere";
@@ -164,8 +166,8 @@ static void autopilot_takes_the_values_that_go_takes(void **state)
 
 enum { LONG_BYTES = 3 * 1000 * 1000 };
 
-/* A process that answers in TLS: GET with LONG_BYTES of 'g', PUT with the size of what came. It
- * wants to see a certificate. */
+/* A child process that serves HTTPS and requires a client certificate. It responds to GET with
+ * LONG_BYTES copies of 'g', and to PUT with the size of the request body. */
 struct https {
     pid_t pid;
     char address[64];
@@ -265,7 +267,8 @@ static void https_believes_and_shows_what_the_environment_says(void **state)
 {
     static const struct {
         const char *name;
-        bool authority, folder, own; /* which files are named */
+        /* whether the CA file, the CA directory and the client certificate are configured */
+        bool authority, folder, own;
         const char *server_name, *verify, *problem;
     } cases[] = {
         {"all is known", true, false, true, NULL, NULL, NULL},

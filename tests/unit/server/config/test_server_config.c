@@ -1,5 +1,6 @@
-/* The configuration: files and flags as Consul takes them, with its messages where it has one;
- * every refusal names what is wrong. Expected texts were asked of Consul 1.8.7. */
+/* Tests that configuration files and flags are accepted as in Consul, and that every error names
+ * the problem. Where Consul has a message for an error, the expected text was taken from Consul
+ * 1.8.7. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -25,7 +26,7 @@ static int make_folder(void **state)
 {
     (void)state;
     (void)snprintf(folder, sizeof(folder), "/tmp/test_server_config.XXXXXX");
-    log_level_set(LOG_ERROR); /* warnings are many and wanted */
+    log_level_set(LOG_ERROR); /* Hide the many warnings that these tests provoke. */
     return mkdtemp(folder) == NULL ? -1 : 0;
 }
 
@@ -57,7 +58,8 @@ static const char *write_file(const char *name, const char *text)
     return path;
 }
 
-/* Loads with the blank-separated `flags` ("@" stands for the folder). */
+/* Loads the configuration from the space-separated `flags`, in which "@" stands for the test
+ * directory. */
 static int load(const char *flags, struct config **config, struct errmsg *err)
 {
     char words[1024];
@@ -84,7 +86,8 @@ static int load(const char *flags, struct config **config, struct errmsg *err)
 
 #define BASE "\"data_dir\": \"/nowhere\", \"server\": true, \"bind_addr\": \"127.0.0.1\""
 
-/* Files that are right, or that fail with a text that contains `expected`. */
+/* Each file must load if `expected` is NULL, and otherwise fail with an error that contains
+ * `expected`. */
 static const struct {
     const char *name, *json, *expected;
 } file_cases[] = {
@@ -139,7 +142,7 @@ static const struct {
     {"negative duration", "{" BASE ", \"session_ttl_min\": \"-5s\"}", "session_ttl_min cannot be"},
     {"bad duration of an ignored key", "{" BASE ", \"ae_interval\": \"5\"}",
      "ae_interval: invalid"},
-    /* role */
+    /* Server role and bootstrapping. */
     {"bootstrap twice", "{" BASE ", \"bootstrap\": true, \"bootstrap_expect\": 3}",
      "'bootstrap_expect > 0' and 'bootstrap = true' are mutually exclusive"},
     {"expect needs server", "{\"data_dir\": \"/x\", \"bootstrap_expect\": 3}",
@@ -149,7 +152,7 @@ static const struct {
     {"negative expect", "{" BASE ", \"bootstrap_expect\": -1}",
      "bootstrap_expect cannot be -1. Must be greater than or equal to zero"},
     {"too many expected", "{" BASE ", \"bootstrap_expect\": 1000}", "bootstrap_expect cannot be"},
-    /* names */
+    /* Names. */
     {"datacenter with blank", "{" BASE ", \"datacenter\": \"a b\"}",
      "datacenter cannot be \"a b\". Please use only [a-z0-9-_]"},
     {"alternative domain that begins like a name", "{" BASE ", \"alt_domain\": \"node.x\"}",
@@ -167,7 +170,7 @@ static const struct {
     {"meta with blank key", "{" BASE ", \"node_meta\": {\"\": \"y\"}}", "Key cannot be blank"},
     {"meta with bad key", "{" BASE ", \"node_meta\": {\"a b\": \"y\"}}",
      "Key contains invalid characters"},
-    /* addresses */
+    /* Addresses and ports. */
     {"bind not an address", "{" BASE ", \"bind_addr\": \"foo\"}", "bind_addr: invalid ip address"},
     {"bind several", "{" BASE ", \"bind_addr\": \"127.0.0.1 127.0.0.2\"}",
      "bind_addr cannot contain multiple addresses. Use 'addresses.{dns,http,https}' instead."},
@@ -210,7 +213,7 @@ static const struct {
     {"recursors by name", "{" BASE ", \"recursors\": [\"ns1.example.com\", \"n_s-2:5353\"]}", NULL},
     {"recursors", "{" BASE ", \"recursors\": [\"8.8.8.8\", \"8.8.8.8:53\", \"[::1]:53\", \"::1\"]}",
      NULL},
-    /* values */
+    /* Value ranges and formats. */
     {"raft_multiplier", "{" BASE ", \"performance\": {\"raft_multiplier\": 11}}",
      "performance.raft_multiplier cannot be 11. Must be between 1 and 10"},
     {"raft_multiplier zero", "{" BASE ", \"performance\": {\"raft_multiplier\": 0}}",
@@ -231,7 +234,7 @@ static const struct {
      "serf_lan: multiple addresses found: 1.2.3.4 5.6.7.8"},
     {"no time to probe", "{" BASE ", \"gossip_lan\": {\"probe_interval\": \"0s\"}}",
      "gossip_lan.probe_interval must be at least 1ms"},
-    /* what promises security is not ignored */
+    /* Security settings, which must never be silently ignored. */
     {"encrypt empty", "{" BASE ", \"encrypt\": \"\"}", NULL},
     {"verify_incoming", "{" BASE ", \"verify_incoming\": true}",
      "no CA certificates were provided"},
@@ -274,7 +277,7 @@ static const struct {
     {"response headers",
      "{" BASE ", \"http_config\": {\"response_headers\": {\"X-Consul\": \"1\", \"Vary\": \"a\"}}}",
      NULL},
-    /* definitions */
+    /* Service and check definitions. */
     {"service", "{" BASE ", \"service\": {\"name\": \"a\"}}", NULL},
     {"service as list", "{" BASE ", \"service\": [{\"name\": \"a\"}]}", NULL},
     {"services not a list", "{" BASE ", \"services\": {\"name\": \"a\"}}",
@@ -376,7 +379,7 @@ static void test_flags_follow_go_syntax(void **state)
     }
 }
 
-/* An entry may name several, or look one up, as with Consul. */
+/* As in Consul, one entry may list several recursors or use an address template. */
 static void test_recursors_are_words_of_their_entries(void **state)
 {
     struct config *config = NULL;
@@ -532,9 +535,9 @@ static void test_later_sources_win_and_lists_are_joined(void **state)
                           &config, &err),
                      0);
     assert_string_equal(config->datacenter, "b");
-    assert_int_equal(config->reloadable.log_level, LOG_TRACE); /* flags win */
+    assert_int_equal(config->reloadable.log_level, LOG_TRACE); /* Flags override files. */
     assert_int_equal(config->retry_join_count, 4);
-    assert_string_equal(config->retry_join[0], "f1"); /* flags' lists come first */
+    assert_string_equal(config->retry_join[0], "f1"); /* List items from flags come first. */
     assert_string_equal(config->retry_join[1], "f2");
     assert_string_equal(config->retry_join[2], "a");
     assert_string_equal(config->retry_join[3], "b");
@@ -546,7 +549,7 @@ static void test_later_sources_win_and_lists_are_joined(void **state)
     assert_string_equal(json_string_value(json_object_get(service, "name")), "s2");
     assert_true(json_is_true(json_object_get(service, "enable_tag_override")));
 
-    /* With a format named, endings do not count. */
+    /* With -config-format, file name extensions are ignored. */
     struct config *formatted = NULL;
     assert_int_not_equal(load("-config-format json -config-dir @/d", &formatted, &err), 0);
     assert_non_null(strstr(err.text, "d/ignored.txt"));
@@ -571,7 +574,8 @@ static void test_later_sources_win_and_lists_are_joined(void **state)
     config_free(config);
 }
 
-/* The deployment that Proconsul is for, in the spellings that are found in the wild. */
+/* A typical Patroni service definition uses mixed key spellings, as real deployments do. Loading
+ * must normalize them to snake case. */
 static void test_service_definitions_get_one_spelling(void **state)
 {
     struct config *config = NULL;
@@ -597,9 +601,9 @@ static void test_service_definitions_get_one_spelling(void **state)
     assert_int_equal(unlink(file_path("s.json")), 0);
 }
 
-/* Files as operators of three generations of Consul write them. */
+/* Configuration files as operators write them for three generations of Consul. */
 static const char *const real_files[] = {
-    /* 1.8 */
+    /* A Consul 1.8 server. */
     "{\"server\": true, \"bootstrap_expect\": 5, \"datacenter\": \"east-us-2\", \"data_dir\": "
     "\"/var/lib/consul\", \"log_level\": \"INFO\", \"enable_syslog\": true, \"bind_addr\": "
     "\"127.0.0.1\", \"client_addr\": \"127.0.0.1\", \"disable_remote_exec\": true, "
@@ -612,7 +616,7 @@ static const char *const real_files[] = {
     "\"prometheus_retention_time\": \"60s\"}, \"autopilot\": {\"cleanup_dead_servers\": true}, "
     "\"recursors\": [\"8.8.8.8\"], \"acl\": {\"enabled\": false, \"default_policy\": \"allow\"}, "
     "\"verify_incoming\": false, \"connect\": {\"enabled\": true}, \"raft_protocol\": 3}",
-    /* 1.14 */
+    /* A Consul 1.14 server. */
     "{\"server\": true, \"bootstrap_expect\": 3, \"data_dir\": \"/opt/consul\", \"bind_addr\": "
     "\"127.0.0.1\", \"auto_reload_config\": true, \"ui_config\": {\"enabled\": true, "
     "\"metrics_provider\": \"prometheus\"}, \"ports\": {\"grpc\": 8502, \"grpc_tls\": 8503, "
@@ -621,7 +625,7 @@ static const char *const real_files[] = {
     "\"verify_outgoing\": false, \"ca_file\": \"/etc/ca.pem\"}}, \"limits\": "
     "{\"http_max_conns_per_client\": 400, \"rpc_rate\": 1000.5, \"rpc_client_timeout\": \"60s\"}, "
     "\"license_path\": \"\"}",
-    /* 1.22 */
+    /* A Consul 1.22 server. */
     "{\"server\": true, \"bootstrap_expect\": 5, \"data_dir\": \"/opt/consul\", \"bind_addr\": "
     "\"127.0.0.1\", \"raft_logstore\": {\"backend\": \"wal\", \"wal\": {\"segment_size_mb\": 64}, "
     "\"verification\": {\"enabled\": true, \"interval\": \"60s\"}}, \"limits\": "
@@ -683,7 +687,8 @@ static void test_tables_have_no_key_twice_and_a_reason_for_what_is_not_honoured(
     }
 }
 
-/* The help called flags for script checks without effect when they had one already. */
+/* Regression test: the help text described the script check flags as having no effect, although
+ * they were implemented. */
 static void test_every_flag_names_a_key_and_its_help_says_what_becomes_of_it(void **state)
 {
     static const char *const words[] = {

@@ -1,4 +1,5 @@
-/* HCL becomes the JSON that means the same to Consul, or is refused with the place of the fault. */
+/* Tests that HCL is converted to the JSON that Consul treats as equivalent, and that invalid HCL is
+ * rejected with the position of the error. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -13,7 +14,7 @@
 #include "server/config/hcl.h"
 
 static const struct {
-    const char *name, *text, *expected; /* JSON, or the error */
+    const char *name, *text, *expected; /* `expected` is JSON, or the start of the error */
 } cases[] = {
     {"nothing", "", "{}"},
     {"comments", "# a\n// b = 1\n/* c\n */ d = 1 # e\n", "{\"d\": 1}"},

@@ -1,4 +1,5 @@
-/* Filter expressions: each row was asked of Consul 1.8.7, about the same node or instance. */
+/* Tests filter expressions. The expected result of each expression was taken from Consul 1.8.7 with
+ * the same node or service instance. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -26,7 +27,7 @@ static const char health_json[] =
 
 struct filter_case {
     const char *expression;
-    const char *expected; /* "yes", "no", or how the error begins */
+    const char *expected; /* "yes", "no", or the start of the error message */
 };
 
 static void check_cases(enum filter_kind kind, const char *text, const struct filter_case *cases)
@@ -197,7 +198,7 @@ static void a_selector_through_a_list_asks_for_any(void **state)
     check_cases(FILTER_HEALTH, health_json, cases);
 }
 
-/* Every bound is an answer, not memory or a crash. */
+/* Exceeding any limit must produce an error instead of exhausting memory or crashing. */
 static void what_is_too_large_is_refused(void **state)
 {
     static char text[2 * FILTER_BYTES_MAX];
@@ -215,7 +216,8 @@ static void what_is_too_large_is_refused(void **state)
     }
     assert_null(filter_new(FILTER_NODE, slice_from_text(text), &err));
     assert_non_null(strstr(err.text, "too many comparisons"));
-    /* The expressions of a filter share their bound: each byte of a text is held against all. */
+    /* The regular expressions of a filter share one size limit, because each of them is run over
+     * every byte of the text. */
     text[0] = '\0';
     for (int i = 0; i < 3; i++) {
         strcat(text, i == 0 ? "Node matches `a{500}`" : " or Node matches `a{500}`");
@@ -228,7 +230,7 @@ static void expressions_match_as_in_go(void **state)
 {
     static const struct {
         const char *pattern, *text;
-        int expected; /* -1: refused */
+        int expected; /* 1 for a match, 0 for no match, -1 if the pattern is rejected */
     } cases[] = {
         {"", "", 1},
         {"", "x", 1},
@@ -264,7 +266,7 @@ static void expressions_match_as_in_go(void **state)
         {"\\1", "", -1},
         {"a{1001}", "", -1},
         {"(a{100}){100}", "", -1},
-        /* flags, in Go's places for them */
+        /* Flags, in the positions where Go allows them. */
         {"(?i)nODE", "Node", 1},
         {"(?i)[a-c]+$", "xABC", 1},
         {"(?i)[^a]", "A", 0},
@@ -286,7 +288,7 @@ static void expressions_match_as_in_go(void **state)
         {"(?P<>a)", "", -1},
         {"(?P<a b>a)", "", -1},
         {"(?<n>a)", "", -1},
-        /* characters, not bytes */
+        /* Matching works on UTF-8 characters, not on bytes. */
         {"^.$", "\xc3\xa9", 1},
         {"^[^a]$", "\xf0\x9f\x98\x80", 1},
         {"^[\xc3\xa0-\xc3\xbf]{2}$", "\xc3\xa9\xc3\xa8", 1},
@@ -294,7 +296,7 @@ static void expressions_match_as_in_go(void **state)
         {"\\xe9", "\xc3\xa9", 1},
         {"^.$", "\xff", 1},
         {"\xff", "", -1},
-        /* what a backslash makes */
+        /* Backslash escapes. */
         {"\\bfoo\\b", "a foo.", 1},
         {"\\bfoo\\b", "foo_bar", 0},
         {"o\\Bo", "foo", 1},
@@ -306,7 +308,7 @@ static void expressions_match_as_in_go(void **state)
         {"\\Z", "", -1},
         {"\\x{110000}", "", -1},
         {"\\pL", "", -1},
-        /* classes */
+        /* Character classes. */
         {"^[[:alpha:]_]+$", "aB_", 1},
         {"[[:^digit:]]", "1", 0},
         {"[[:foo:]]", "", -1},
@@ -316,7 +318,7 @@ static void expressions_match_as_in_go(void **state)
         {"[^\\D]", "7", 1},
         {"[a-]", "-", 1},
         {"[--a]", ".", 1},
-        /* repetitions */
+        /* Repetitions. */
         {"((((((((a+)+)+)+)+)+)+)+)+b", "aab", 1},
         {"^a{1000}$", "aaa", 0},
         {"a{01}", "a{01}", 1},

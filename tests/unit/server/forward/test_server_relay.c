@@ -1,5 +1,5 @@
-/* A client agent in front of two servers: its clients get the same bytes as from a server, and
- * notice nothing, or as little as can be, when one dies. */
+/* Tests a client agent that relays HTTP requests to two servers. Its clients must receive the same
+ * bytes as from a server, and the failure of a server must affect them as little as possible. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -19,7 +19,7 @@
 
 enum { LONG_BYTES = 3 * 1000 * 1000 };
 
-/* What came, without the lines that tell the time. */
+/* Returns a copy of the received data with the Date headers masked. The caller frees it. */
 static char *without_dates(const struct client *client)
 {
     char *text = strdup(client->data == NULL ? "" : client->data);
@@ -31,7 +31,8 @@ static char *without_dates(const struct client *client)
     return text;
 }
 
-/* Asks, and returns all up to the close. */
+/* Sends `request` to `port` and returns everything received until the connection closes. The caller
+ * frees the result. */
 static char *ask(struct relay *relay, uint16_t port, const char *request)
 {
     struct client client;
@@ -121,7 +122,8 @@ static void test_long_answer_waits_for_a_slow_client(void **state)
     client_close(&client);
 }
 
-/* Such bodies pass through; the endpoint keeps them in a file, and then says 404. */
+/* The agent streams long bodies to the server. In this fixture, the snapshot endpoint spools the
+ * body to a file and then responds with 404. */
 static void test_long_bodies_pass_through(void **state)
 {
     struct relay *relay = *state;
@@ -142,7 +144,7 @@ static void test_long_bodies_pass_through(void **state)
     client_expect(fixture, &client, "127.0.0.1:8300", 1);
     client_close(&client);
 
-    /* Refused before it has come. */
+    /* An oversized body is rejected before all of it has arrived. */
     client_open(fixture, &client);
     client_send(fixture, &client, "PUT /v1/kv/large" HEAD_END "Content-Length: 3000000\r\n\r\n");
     client_send_bytes(fixture, &client, body, LONG_BYTES / 2);
@@ -223,7 +225,8 @@ static void on_drained(void *context)
     *(bool *)context = true;
 }
 
-/* A server that stops in order gives a waiting query back, and finishes what it has begun. */
+/* A server that shuts down gracefully hands its blocking queries back to the agent and finishes the
+ * requests in progress. */
 static void test_stopping_server_is_not_noticed(void **state)
 {
     struct relay *relay = *state;
@@ -257,7 +260,7 @@ static void test_stopping_server_is_not_noticed(void **state)
     client_close(&writing);
 }
 
-/* It may have been done: nobody but the client can know whether to do it again. */
+/* The write may have been applied, so only the client can decide whether to repeat it. */
 static void test_write_of_unknown_outcome_is_an_error(void **state)
 {
     struct relay *relay = *state;
@@ -278,7 +281,8 @@ static void test_write_of_unknown_outcome_is_an_error(void **state)
     client_expect(fixture, &writing, "\r\n\r\nrpc error making call: EOF", 1);
     fixture->replica.hold = false;
     fake_turn(&fixture->replica.turn);
-    client_expect(fixture, &renewing, "404 Not Found", 1); /* the next server's answer */
+    /* The other server sent this response. */
+    client_expect(fixture, &renewing, "404 Not Found", 1);
     assert_int_equal(count_text(&renewing, "HTTP/1.1"), 1);
     client_close(&writing);
     client_close(&renewing);
@@ -305,14 +309,16 @@ static void test_requests_wait_for_a_server(void **state)
     client_send(fixture, &reading, GET("/v1/kv/a"));
     client_expect(fixture, &reading, "\r\n\r\nNo known Consul servers", 1);
     assert_true(uv_hrtime() / 1000000 - begin_ms >= RELAY_HOLD_MS - 5);
-    /* Its client would ask again at once, and again. */
+    /* A blocking query is held even longer, because its client would otherwise retry in a tight
+     * loop. */
     client_expect(fixture, &watching, "\r\n\r\nNo known Consul servers", 1);
     assert_true(uv_hrtime() / 1000000 - begin_ms >= UPSTREAM_HOLD_MS_MIN - 5);
     client_close(&reading);
     client_close(&watching);
 }
 
-/* An agent that stops asks for what its waiting clients can be told now. */
+/* An agent that is stopping fetches the current result for each pending blocking query and sends it
+ * to the client. */
 static void test_stopping_agent_answers_waiting_queries(void **state)
 {
     struct relay *relay = *state;
@@ -330,8 +336,9 @@ static void test_stopping_agent_answers_waiting_queries(void **state)
     client_close(&client);
 }
 
-/* The server is cut off, which the fixture's one replica plays for both: the agent looks elsewhere
- * once, and stays where it comes. */
+/* The agent leaves a server that is cut off from the leader, and then stays with the other server.
+ * Both servers share the fixture's single replica, so the test clears the failure once the agent
+ * has left. */
 static void test_server_without_a_leader_is_left(void **state)
 {
     struct relay *relay = *state;
@@ -345,7 +352,7 @@ static void test_server_without_a_leader_is_left(void **state)
     struct relay_server *used = relay_used(relay);
 
     fixture->replica.failure = REPLICA_ENOLEADER;
-    used->http->leaderless_s = 2; /* It need not take long. */
+    used->http->leaderless_s = 2; /* Shorten the wait. */
     turn_until(fixture, watch_table_count(fixture->server.watches) == 0);
     fixture->replica.failure = REPLICA_OK;
     turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
@@ -366,7 +373,8 @@ static size_t line_count(const struct upstream *upstream)
     return count;
 }
 
-/* So that agents come back to a server that was away. What waits at the old one stays there. */
+/* Periodic rebalancing brings agents back to a server that was down. Pending blocking queries stay
+ * on the old connection. */
 static void test_agents_spread_anew_now_and_then(void **state)
 {
     struct relay *relay = *state;
@@ -379,7 +387,7 @@ static void test_agents_spread_anew_now_and_then(void **state)
     turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
     const struct relay_server *used = relay_used(relay);
 
-    while (relay_used(relay) == used) { /* It draws lots, and may stay. */
+    while (relay_used(relay) == used) { /* The choice is random and may be the same server. */
         relay->upstream->rebalance_ms = 0;
         upstream_look(relay->upstream, 0);
         loop_turn(fixture);
@@ -448,7 +456,8 @@ static void test_sessions_are_of_the_agents_node(void **state)
                          GET("/v1/agent/self") LAST);
 
     assert_non_null(strstr(text, "\"Node\":\"node1\""));
-    assert_non_null(strstr(text, "404 Not Found")); /* Only an agent can say it of itself. */
+    /* A server does not serve /v1/agent/self on an agent's behalf. */
+    assert_non_null(strstr(text, "404 Not Found"));
     free(text);
 }
 
@@ -504,7 +513,7 @@ static void test_calls_of_the_agent_itself(void **state)
     assert_int_equal(large.status, 0);
     assert_string_equal(large.body, "the server's response is too large");
 
-    relay_kill(relay_used(relay)); /* The one that waits moves on. */
+    relay_kill(relay_used(relay)); /* The blocking query moves to the other server. */
     turns(fixture, 20);
     assert_false(watch.done);
     fixture->replica.index = 6000;

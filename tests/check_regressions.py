@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
-"""Every test that docs/internals/testing.md names for a known kind of bug exists.
+"""Checks that every regression test named in docs/internals/testing.md exists.
 
-After `<!-- regressions -->`, the last column of each row names files and tests in them (`test_x.c` `a_test`, `another`; ...) and
-deliberate defects (mutant `a_defect`). A test in C must be in its program's list, one in Python a function, a defect in the table.
-Prints one line per fault; the last line is "N passed, M failed" (names)."""
+In the table after `<!-- regressions -->`, the last column names files with their tests (`test_x.c`
+`a_test`, `another`; ...) and deliberate defects (mutant `a_defect`). A C test must be in its
+program's test list, a Python test must be a function, and a mutant must be in the table of mutants.
+
+Prints one line per problem. The last line is "N passed, M failed", counting names."""
 import glob
 import os
 import re
@@ -17,7 +19,7 @@ FOLDERS = {".c": "unit", ".py": "e2e"}
 
 
 def names_of_file(name):
-    """The tests in a file; None: there is no such file."""
+    """Returns the names of the tests in a file, or None if the file does not exist."""
     paths = glob.glob(os.path.join(TESTS, FOLDERS[os.path.splitext(name)[1]], "**", name), recursive=True)
     if not paths:
         return None
@@ -25,13 +27,13 @@ def names_of_file(name):
         text = file.read()
     if name.endswith(".py"):
         return set(re.findall(r"^def (test_\w+)", text, re.M))
-    # A function that no list names is not run.
+    # A test function runs only if a test list names it, so its name must appear at least twice.
     defined = set(re.findall(r"^static void (\w+)\(void \*\*", text, re.M))
     return {test for test in defined if len(re.findall(r"\b%s\b" % test, text)) > 1}
 
 
 def rows():
-    """(bug, tests) of each row."""
+    """Yields (bug, tests) for each row of the table."""
     with open(os.path.join(os.path.dirname(TESTS), "docs", "internals", "testing.md"), encoding="utf-8") as file:
         text = file.read().split("<!-- regressions -->")[1]
     for line in text.splitlines():

@@ -1,7 +1,7 @@
-"""What is measured on a running cluster: loads by wrk and dnsperf, CPU time, memory, failover.
+"""Measurements on a running cluster: wrk and dnsperf loads, CPU time, memory and failover.
 
-Every function returns a dictionary of figures; the names end in their unit. All waits are bounded.
-"""
+Each measurement returns a dictionary of figures whose names end in their unit. Every wait has a
+timeout."""
 import http.client
 import json
 import os
@@ -23,32 +23,34 @@ from cluster import DNS_PORT, HTTP_PORT, ROOT, wait_for  # noqa: E402
 
 TOOLS = os.path.join(ROOT, "build", "release", "tests")
 WARM_UP_S = 1
-TOOL_GRACE_S = 30  # what wrk and dnsperf may take beyond the time they were told
+TOOL_GRACE_S = 30  # how long wrk and dnsperf may overrun the requested duration
 VALUE_BYTES = 128
 DNS_SOCKETS = 8
 DNS_OUTSTANDING = 64
 DNS_QUERY_ID = 4711
 FAILOVER_S_MAX = 60
-WAITERS_BATCH = 500  # connections opened before their requests are looked at
+WAITERS_BATCH = 500  # number of connections opened per batch
 TYPE_A, TYPE_SRV = 1, 33
 DNS_NAMES = {TYPE_A: "master.patroni.service.consul", TYPE_SRV: "db-replica.service.consul"}
 TYPE_TEXT = {TYPE_A: "A", TYPE_SRV: "SRV"}
 
 
 class LoadError(Exception):
-    """A load did not do what it should; the figures would mean nothing."""
+    """A load failed, so its figures would be meaningless."""
 
 
 # --- CPU time and memory ---
 
 def cpu_seconds(processes):
-    """User and system time of servers or agents since they started."""
-    # Linux's clock of a process's CPU time, as clock_getcpuclockid(3) numbers it: /proc counts hundredths of a second only.
+    """Returns the total user and system time of the servers or agents since they started."""
+    # Read each process's CPU clock, with the id that clock_getcpuclockid(3) returns on Linux. /proc
+    # has a resolution of only 10 ms.
     return sum(time.clock_gettime(~one.process.pid << 3 | 2) for one in processes)
 
 
 class CpuClock:
-    """CPU time from its making to read(): of the cluster, and of everyone else but our tools."""
+    """Measures the CPU time of the cluster and of unrelated processes, from construction to
+    read()."""
 
     def __init__(self, cluster):
         self.cluster = cluster
@@ -57,13 +59,15 @@ class CpuClock:
     def now(self):
         with open("/proc/stat", encoding="ascii") as file:
             user, nice, system = [int(field) for field in file.readline().split()[1:4]]
-        tools = resource.getrusage(resource.RUSAGE_CHILDREN)  # those that have ended
+        # Includes only children that have exited.
+        tools = resource.getrusage(resource.RUSAGE_CHILDREN)
         return (cpu_seconds(self.cluster.live() + self.cluster.agents),
                 (user + nice + system) / os.sysconf("SC_CLK_TCK"),
                 tools.ru_utime + tools.ru_stime, time.monotonic())
 
     def read(self):
-        """The servers' seconds, and the share of the machine that strangers took, in percent."""
+        """Returns the cluster's CPU seconds, and the percentage of the machine's CPU time that
+        unrelated processes used."""
         servers, machine, tools, elapsed = [after - before
                                             for after, before in zip(self.now(), self.start)]
         strangers = max(machine - servers - tools, 0)
@@ -71,7 +75,7 @@ class CpuClock:
 
 
 def memory(processes):
-    """Resident memory of servers or agents together, and the part of it that no file backs."""
+    """Returns the total resident memory of the processes, and the part that is not file-backed."""
     sums = {"VmRSS": 0, "RssAnon": 0}
     for one in processes:
         with open("/proc/%d/status" % one.process.pid, encoding="utf-8") as file:
@@ -83,7 +87,7 @@ def memory(processes):
 
 
 def settle(processes, seconds=120):
-    """Until they have done next to nothing for a second."""
+    """Waits until the processes have been almost idle for one second."""
     for _ in range(seconds):
         before = cpu_seconds(processes)
         time.sleep(1)
@@ -113,7 +117,8 @@ class Waiters:
                 self.sockets.append(client)
 
     def answered(self, count, seconds):
-        """Waits for that many answers; seconds from now until each of them came."""
+        """Waits for `count` responses. Returns the arrival time of each, in seconds since the
+        call."""
         began = time.monotonic()
         times = []
         while len(times) < count and time.monotonic() < began + seconds:
@@ -131,7 +136,7 @@ class Waiters:
 
 
 def run_tool(command, seconds, environment=None):
-    """The standard output of a tool that ends by itself after about so many seconds."""
+    """Runs a tool that should exit after about `seconds`, and returns its output."""
     try:
         done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
                               stderr=subprocess.STDOUT, encoding="utf-8", errors="replace",
@@ -162,7 +167,8 @@ def parse_wrk(output):
 
 
 def http_load(cluster, server, operation, connections, options):
-    """Acknowledged operations a second, their CPU time over all servers, their latency."""
+    """Runs wrk. Returns the acknowledged operations per second, the cluster's CPU time per
+    operation, and the latency."""
     if operation == "get":
         cluster.servers[0].put("bench/get", "x" * VALUE_BYTES)
         wait_for("the value to read",
@@ -180,7 +186,7 @@ def wrk_rates(cluster, server, operation, connections, options):
 
 
 def client_rates(cluster, server, work, clients, seconds, count=10000, stride=1):
-    """The same by bench_clients.c."""
+    """Like wrk_rates(), but generates the load with bench_clients.c."""
     clock = CpuClock(cluster)
     arguments = (server.address, HTTP_PORT, clients, int(seconds * 1000), work, count, stride)
     done, took_us, median_us = map(int, run_tool([os.path.join(TOOLS, "bench_clients"), *map(str, arguments)], seconds).split())
@@ -191,7 +197,7 @@ def rates(operations, errors, seconds, clock, more):
     cpu, strangers = clock.read()
     if operations == 0:
         raise LoadError("no operation was acknowledged, %d failed" % errors)
-    # A few failures do no harm; many mean that something else was measured.
+    # Tolerate up to 1% of failures. With more, the figures would describe the error path.
     if errors * 100 > operations:
         raise LoadError("%d of %d operations failed" % (errors, operations + errors))
     return {"per_s": operations / seconds, "cpu_us": cpu * 1e6 / operations, "errors": errors,
@@ -201,7 +207,8 @@ def rates(operations, errors, seconds, clock, more):
 # --- DNS ---
 
 def dns_answers(server, name, query_type):
-    """The number of answers that the server gives over UDP; None if it is not NOERROR."""
+    """Queries the server over UDP. Returns the number of answer records, or None unless the
+    response is NOERROR."""
     question = b"".join(bytes([len(label)]) + label.encode() for label in name.split(".")) + b"\0"
     query = (struct.pack("!6H", DNS_QUERY_ID, 0x0100, 1, 0, 0, 0) + question +
              struct.pack("!2H", query_type, 1))
@@ -252,7 +259,8 @@ def dnsperf_rates(cluster, server, query_type, options):
 
 
 def register_services(cluster):
-    """Three nodes, each with the services patroni (one a master) and db-replica, all passing."""
+    """Registers three nodes, each with passing instances of the services patroni and db-replica.
+    The first node's patroni instance is tagged master."""
     for number in range(1, 4):
         node = "pg%d" % number
         role = "master" if number == 1 else "replica"
@@ -271,7 +279,7 @@ def register_services(cluster):
 # --- failover ---
 
 def write_until_acknowledged(server, key, deadline, finished):
-    """Tries again soon after a refusal. Appends the acknowledgement's time to `finished`."""
+    """Retries a write until it is acknowledged, then appends the current time to `finished`."""
     while time.monotonic() < deadline and not finished:
         try:
             if server.put(key, "after", timeout=10):
@@ -283,7 +291,7 @@ def write_until_acknowledged(server, key, deadline, finished):
 
 
 def failover(cluster):
-    """Seconds from kill -9 of the leader to the first write that another server acknowledges."""
+    """Measures the seconds from kill -9 of the leader until another server acknowledges a write."""
     leader = cluster.wait_leader(60)
     others = [server for server in cluster.servers if server is not leader]
     finished = []
@@ -305,7 +313,7 @@ def failover(cluster):
 
 
 def disk_sync_us(folder, count=50):
-    """Median time of appending 128 bytes and syncing them, in microseconds."""
+    """Returns the median time to append 128 bytes to a file and sync it, in microseconds."""
     times = []
     with tempfile.TemporaryFile(dir=folder) as file:
         for _ in range(count):

@@ -1,4 +1,4 @@
-"""The machine and the programs that are measured on it: what is there, and what figures depend on."""
+"""Finds the programs to benchmark and describes the machine that they run on."""
 import os
 import platform
 import shutil
@@ -7,14 +7,15 @@ import sys
 
 import loads
 import report
-from cluster import BINARY  # found by loads
+from cluster import BINARY  # importing loads adds tests/e2e to sys.path
 
 PRODUCTS = ("proconsul", "consul")
-STRANGERS_PCT_MAX = 10  # of the machine's CPU time, before we say that the figures are spoilt
+# Warn if unrelated processes use more than this percentage of the machine's CPU time.
+STRANGERS_PCT_MAX = 10
 
 
 class CannotMeasure(Exception):
-    """Something that must be there is missing; the text says what to do."""
+    """A prerequisite is missing. The message says how to provide it."""
 
 
 def progress(text):
@@ -37,7 +38,8 @@ def binaries(options):
 
 
 def first_line(command, mark=""):
-    """What follows the mark in the first line of a command's output that has it."""
+    """Runs a command and returns the text after `mark` in the first output line that contains
+    it."""
     done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=10,
                           encoding="utf-8", errors="replace", check=False)
     for line in done.stdout.splitlines():
@@ -47,7 +49,7 @@ def first_line(command, mark=""):
 
 
 def file_system(folder):
-    """Type of the file system that holds the folder."""
+    """Returns the type of the file system that holds the directory."""
     best, kind = "", "?"
     with open("/proc/self/mounts", encoding="utf-8", errors="replace") as file:
         for line in file:
@@ -67,7 +69,7 @@ def processor():
 
 
 def facts(options, found):
-    """What the figures depend on, as (name, text)."""
+    """Returns the conditions of the measurement (machine, disk, versions, load) as (name, text)."""
     kind = file_system(options.dir)
     if kind == "tmpfs":
         progress("warning: %s is in memory; syncs cost nothing there" % options.dir)

@@ -1,8 +1,10 @@
-"""The figures of all rounds as one table, for the terminal and for docs/internals/performance.md."""
+"""Formats the figures of all rounds as a table, for the terminal or for
+docs/internals/performance.md."""
 import collections
 import statistics
 
-# A ratio is ours divided by the other's. A bar says what the ratio must be: at least, or at most.
+# A ratio is Proconsul's figure divided by Consul's. `bar` is the target for the ratio: (AT_LEAST or
+# AT_MOST, value), or None.
 Row = collections.namedtuple("Row", "measurement figure title unit bar")
 
 AT_LEAST, AT_MOST = "≥", "≤"
@@ -35,7 +37,7 @@ BEGIN, END = "<!-- table: benchmarks -->", "<!-- end of table -->"
 
 
 def medians(samples):
-    """{measurement: [figures, ...]} of one product to {(measurement, figure): median}."""
+    """Converts one product's {measurement: [figures, ...]} to {(measurement, figure): median}."""
     result = {}
     for measurement, rounds in samples.items():
         for figure in rounds[0]:
@@ -56,10 +58,11 @@ def bar_met(bar, ratio):
 
 
 def table(ours, theirs, rows=ROWS):
-    """Lines of cells, the header first, and the titles of the rows that miss their bar.
+    """Returns the table as rows of cells, header first, and the titles of the rows that miss their
+    target.
 
-    `ours` and `theirs` are medians; either may lack rows, and a row that both lack is left out.
-    """
+    `ours` and `theirs` are results of medians(). A row is omitted if neither has a figure for
+    it."""
     lines = [("measured", "Proconsul", "Consul", "ratio", "target", "met")]
     missed = []
     for row in rows:
@@ -89,14 +92,14 @@ def as_text(lines):
 
 
 def as_markdown(lines, facts):
-    """The table, and below it what it was measured with, a list of (name, text)."""
+    """Formats the table as Markdown, followed by the (name, text) pairs in `facts` as a list."""
     rows = ["| " + " | ".join(line) + " |" for line in lines]
     rows.insert(1, "|---|--:|--:|--:|--:|---|")
     return "\n".join(rows + [""] + ["- %s: %s" % fact for fact in facts])
 
 
 def replace_table(page, markdown, mark=BEGIN):
-    """The page with everything between the two marks replaced."""
+    """Returns `page` with the text between `mark` and END replaced by `markdown`."""
     before, begin, rest = page.partition(mark)
     _, end, after = rest.partition(END)
     if not begin or not end:

@@ -1,4 +1,5 @@
-"""The benchmark reads its tools' output and judges its bars rightly; no server is started here."""
+"""Tests that the benchmarks parse their tools' output and evaluate their targets correctly, and
+that the scripts run."""
 import os
 import subprocess
 import sys

@@ -1,5 +1,7 @@
-"""Differences that stay, each explained in docs/reference/compatibility.md. A rule looks at a step, at where the
-two answers differ first (path, ours, theirs), and at both answers."""
+"""Rules for the accepted differences from Consul, which docs/reference/compatibility.md explains.
+
+Each rule receives the step, the first difference as (path, Proconsul's value, Consul's value), and
+both responses. It returns true if it explains the difference."""
 import json
 import re
 
@@ -20,7 +22,7 @@ def repeats_a_member(text):
 
 
 def sent(step):
-    """The body, in lower case."""
+    """Returns the request body in lower case."""
     return json.dumps(step["json"] if "json" in step else step.get("body")).lower()
 
 
@@ -32,7 +34,7 @@ def last(found):
     return found[0].rpartition(".")[2]
 
 
-# --- parts of the API that are left out, or kept small ---
+# --- parts of the API that Proconsul omits or simplifies ---
 
 def prepared_queries(step, found, ours, theirs):
     return step["path"].startswith("/v1/query")
@@ -66,7 +68,7 @@ def content_hash(step, found, ours, theirs):
     return last(found) == "ContentHash"
 
 
-# --- more forgiving than 1.8, as later releases are ---
+# --- Proconsul is more lenient than Consul 1.8, as later Consul releases are ---
 
 def default_namespace(step, found, ours, theirs):
     return bool(param(step, "ns")) and theirs["status"] == 400
@@ -80,7 +82,7 @@ def members_of_later_releases(step, found, ours, theirs):
     return theirs["status"] == 400 and "namespace" in sent(step)
 
 
-# --- stricter ---
+# --- Proconsul is stricter than Consul ---
 
 def the_last_of_several_members_counts(step, found, ours, theirs):
     return step.get("body") is not None and repeats_a_member(step["body"])
@@ -130,7 +132,7 @@ def own_words_for_bad_filters(step, found, ours, theirs):
     return bool(param(step, "filter")) and ours["status"] == theirs["status"] == 500
 
 
-# --- defects of 1.8 that are not copied ---
+# --- bugs in Consul 1.8 that Proconsul does not reproduce ---
 
 def two_answers_in_one(step, found, ours, theirs):
     return step["path"].startswith("/v1/catalog/datacenters") and ours["status"] == theirs["status"] == 400
@@ -161,7 +163,8 @@ def outputs_that_the_catalog_hears_of_late(step, found, ours, theirs):
 
 
 def maintenance_outlives_a_registration(step, found, ours, theirs):
-    """Whatever the check of the maintenance changes: that it is there, or the state that it makes."""
+    """Accepts any difference in a read if only Proconsul still shows the service's maintenance
+    check."""
     return "_service_maintenance:" in str(ours["body"]) and "_service_maintenance:" not in str(theirs["body"]) and \
         step["method"] == "GET"
 
@@ -186,7 +189,8 @@ def ids_are_checked_before_the_lock_delay(step, found, ours, theirs):
 
 
 def listings_keep_the_index_of_a_deletion_by_a_shorter_prefix(step, found, ours, theirs):
-    """Consul's has the whole table's then, as if nothing had ever been there."""
+    """In this case Consul returns the index of the whole table, as if the keys had never
+    existed."""
     ranks = [re.fullmatch(r"<index (\d+)>", str(one)) for one in found[1:]]
     return step["path"].startswith("/v1/kv/") and found[0] == ".headers.X-Consul-Index" and \
         re.search("recurse|keys", step["path"] + str(step.get("params"))) is not None and \
@@ -212,7 +216,7 @@ RULES = [prepared_queries, no_gzip_of_no_bytes, coordinates_are_told_not_measure
 
 
 def explains(step, found, ours, theirs):
-    """Whether the difference stays."""
+    """Returns whether the difference is an accepted one."""
     if theirs["status"] == 0:
-        return True  # Its handler ended in a panic: the connection was closed.
+        return True  # Consul's handler panicked and the connection was closed.
     return any(rule(step, found, ours, theirs) for rule in RULES)

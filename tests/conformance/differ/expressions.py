@@ -1,5 +1,7 @@
-"""Random filter expressions over all selectors that Consul's documentation lists, by what is filtered.
-Made from the documentation, not from our sources: a selector that we forgot is asked for."""
+"""Generates random filter expressions over all selectors in Consul's documentation.
+
+The selector tables come from that documentation and not from Proconsul's sources, so they also
+exercise any selector that Proconsul lacks."""
 
 ADDRESS = {"Address": "string", "Port": "int"}
 GATEWAY = {"Mode": "string"}
@@ -28,7 +30,7 @@ INSTANCE = {"Address": "string", "Datacenter": "string", "ID": "string", "Node":
 CHECK = {"CheckID": "string", "Name": "string", "Node": "string", "Notes": "string",
          "Output": "string", "ServiceID": "string", "ServiceName": "string",
          "ServiceTags": ["string"], "Status": "string", "Type": "string",
-         "CreateIndex": None, "Definition": None}  # None: no selector
+         "CreateIndex": None, "Definition": None}  # None marks a field that is not a selector
 HEALTH = {"Node": NODE, "Service": SERVICE, "Checks": [CHECK]}
 
 WORDS = ["${p}n1", "${p}n2", "${p}web", "${p}c1", "n1", "10.0.0.1", "10.0.0.9", "1.2.3.4", "prod", "a",
@@ -46,7 +48,7 @@ PATTERNS = ["n[12]", "^.*$", "", "web|db", "a+", "[^a]", "(", "x{2,3}", "\\\\d+"
 
 
 class Expressions:
-    """Draws from `random`, which the caller owns."""
+    """Generates expressions with the caller's random number generator."""
 
     def __init__(self, random):
         self.random = random
@@ -58,7 +60,8 @@ class Expressions:
         return self.random.random() < probability
 
     def selector(self, fields):
-        """A path and the type that it ends at, from the root."""
+        """Picks a random selector. Returns its path from the root and the type of the selected
+        field."""
         path, kind = [], fields
         while True:
             if isinstance(kind, dict):
@@ -136,7 +139,7 @@ class Expressions:
 
     def filter(self, fields):
         text = self.expression(fields)
-        if self.chance(0.06):  # broken somewhere
+        if self.chance(0.06):  # occasionally introduce a syntax error
             at = self.random.randrange(len(text))
             text = text[:at] + self.pick(["", "(", ")", "\"", " ", "=", "!", ".", "[", "not ", "`"]) + \
                 text[at + self.pick([0, 1, 2]):]

@@ -1,10 +1,11 @@
-"""The same requests in odd forms: methods, paths, heads and bodies as clients, proxies and strangers
-write them. Methods and targets are in test_differ.py's bounds: printable ASCII."""
+"""Unusual forms of methods, paths, headers and bodies, as clients, proxies and attackers send them.
+
+Methods and request targets stay within printable ASCII, as test_differ.py requires."""
 import copy
 import json
 
-# Every endpoint that both have: its own method, and its path. What changes the server as a whole is
-# not asked by its method: leave, reload, join, restore.
+# The method and path of each endpoint that both products have. Requests that affect the whole
+# server (leave, reload, join, restore) are omitted.
 ENDPOINTS = [
     ("GET", "/v1/kv/${p}a"), ("PUT", "/v1/kv/${p}a"), ("DELETE", "/v1/kv/${p}a"), ("PUT", "/v1/txn"),
     ("PUT", "/v1/session/create"), ("PUT", "/v1/session/destroy/x"), ("PUT", "/v1/session/renew/x"),
@@ -62,10 +63,10 @@ PARAMS = [("pretty", None), ("pretty", "false"), ("stale", None), ("consistent",
 
 
 def odd_path(random, path):
-    """The path, written in another way."""
+    """Returns a random variant of the path."""
     cut = random.randrange(1, len(path) + 1)
     slash = random.choice([at for at, char in enumerate(path) if char == "/"])
-    # Not inside of the prefix's place holder.
+    # Do not split the ${p} placeholder.
     inside = "${p}" in path and path.index("${p}") < cut < path.index("${p}") + 4
     cut = len(path) if inside else cut
     letter = next((at for at in range(cut, len(path)) if path[at].isalpha() and
@@ -93,7 +94,7 @@ ODD_VALUES = [None, True, False, 0, 1, -1, 1.5, 1e22, 1e400, 2**31, 2**32, 2**63
 
 
 def members(value, path=()):
-    """The paths of all members of all objects in a document, and of all elements."""
+    """Yields the path of every object member and array element in a JSON document."""
     if isinstance(value, dict):
         for key in value:
             yield path + (key,)
@@ -117,7 +118,7 @@ def another_case(random, key):
 
 
 def odd_document(random, document):
-    """Some members replaced, renamed, added. Changes `document`."""
+    """Replaces, renames or adds random members of `document` in place, and returns the result."""
     if random.random() < 0.05:
         return copy.deepcopy(random.choice(ODD_VALUES))
     for _ in range(random.choice([1, 1, 1, 2, 3])):
@@ -129,7 +130,7 @@ def odd_document(random, document):
         way = random.random()
         if way < 0.55 or not isinstance(parent, dict):
             value = copy.deepcopy(random.choice(ODD_VALUES))
-            # Consul takes this for an id, and then nothing can take it away.
+            # Avoid NUL in ids: Consul accepts such an id, but the record can then never be deleted.
             parent[key] = value if value != "\u0000" or key not in ("ID", "CheckID", "Name") else ""
         elif way < 0.9:
             parent[another_case(random, key)] = parent.pop(key)
@@ -140,7 +141,7 @@ def odd_document(random, document):
 
 
 def odd_text(random, text):
-    """A document's text, no longer or hardly JSON."""
+    """Returns a damaged or unusual variant of a JSON text."""
     cut = random.randrange(len(text) + 1)
     first = text.find("\"")
     name = text[first:text.find(":", first)] if text.find(":", first) > 0 else "\"x\""

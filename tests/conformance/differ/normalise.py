@@ -1,5 +1,5 @@
-"""What two servers answered, made comparable: identifiers, indexes, addresses and times are replaced
-by names for what they are, so that two equal answers read the same."""
+"""Normalizes responses so that those of two servers can be compared. Identifiers, indexes,
+addresses and times are replaced with placeholders."""
 import json
 import re
 
@@ -11,7 +11,7 @@ HEADERS = ("Content-Type", "Allow", "Location", "X-Consul-Knownleader",
 OWN_NODE = "node1"
 INDEX_FIELDS = ("CreateIndex", "ModifyIndex")
 
-# The parser's own words are not compared, only that and where it failed.
+# For parse errors, compare only the prefix that says what failed. The parsers' own messages differ.
 PARSER_TEXTS = [
     re.compile(r"^(Session TTL '.*' invalid: )time: .*", re.S),
     re.compile(r"^((?:Request decode failed|Failed to parse body|Failed to decode|"
@@ -22,12 +22,13 @@ PARSER_TEXTS = [
 ]
 
 
-# Indexes inside of texts.
+# Matches a Raft index inside an error message.
 INDEX_TEXT = re.compile(r"(current modify index )\d+")
 
 
 class Names:
-    """One server's identifiers and addresses, named in the order in which they appear."""
+    """Replaces one server's identifiers and addresses with placeholders. UUIDs are numbered in
+    order of appearance."""
 
     def __init__(self, replaced=()):
         self.uuids = {}
@@ -44,11 +45,11 @@ class Names:
 
 
 class Index(int):
-    """A Raft index, to be ranked among all that a server showed."""
+    """A Raft index. It is later replaced by its rank among all indexes that the server returned."""
 
 
 def in_order(value):
-    """Sessions are listed by id, which is drawn at random: by age instead."""
+    """Sorts a list of sessions by creation index. The servers sort them by id, which is random."""
     if value and all(isinstance(one, dict) and "LockDelay" in one for one in value):
         return sorted(value, key=lambda one: one.get("CreateIndex", 0))
     return value
@@ -57,10 +58,11 @@ def in_order(value):
 def walk(value, names, field=None):
     if isinstance(value, dict) and value and all(
             isinstance(one, list) and all(isinstance(tag, str) for tag in one)
-            for one in value.values()):  # catalog/services: a set of tags in no order
+            for one in value.values()):  # /v1/catalog/services returns tags in no defined order
         return {names.text(key): sorted(names.text(tag) for tag in value[key]) for key in value}
     if isinstance(value, dict) and value.get("Node") == OWN_NODE:
-        # Registered, and told again, in an order of each server's own.
+        # Drop the indexes of the server's own node. Each product registers and updates that node in
+        # a different order.
         value = {key: one for key, one in value.items() if key not in INDEX_FIELDS}
     if isinstance(value, dict):
         return {names.text(key): walk(value[key], names, key) for key in sorted(value)}
@@ -94,8 +96,9 @@ def body(raw, content_type, names):
 
 
 def answer(status, headers, raw, names, index_counts=False):
-    """One answer as a plain value. The index is compared for key-value reads, and in sequences that
-    are about it: other tables move by themselves."""
+    """Returns one normalized response. X-Consul-Index is compared only if `index_counts` is set,
+    which is the case for KV reads and for sequences that test indexes. Background activity changes
+    the indexes of the other tables."""
     found = {name: names.text(headers[name]) for name in HEADERS if headers.get(name) is not None}
     if "X-Cache" in found:
         found["X-Cache"] = "<hit or miss>"
@@ -129,9 +132,10 @@ def ranked(value, ranks):
 
 
 def histories(ours, theirs):
-    """All answers of two servers with indexes as ranks: what is equal stays equal, what is later
-    stays later, and how many numbers lie between does not matter. Indexes that only one of them
-    showed, because the other one refused to answer, have no rank."""
+    """Returns both servers' responses with each index replaced by its rank.
+
+    Ranks preserve equality and order, and hide the gaps between indexes. Steps in which the two
+    status codes differ are ignored when the ranks are computed."""
     both = []
     for answers in (ours, theirs):
         seen = set()
@@ -144,7 +148,8 @@ def histories(ours, theirs):
 
 
 def difference(left, right, path=""):
-    """Where two values differ first, as (path, left, right); None if they are equal."""
+    """Returns the first difference between two values as (path, left, right), or None if they are
+    equal."""
     if isinstance(left, dict) and isinstance(right, dict):
         for key in sorted(set(left) | set(right)):
             if key not in left or key not in right:

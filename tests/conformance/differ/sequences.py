@@ -1,6 +1,12 @@
-"""Random requests, valid and invalid, over the whole API. A step is a dict: method, path, params (pairs
-of name and value, None: no "="), json or body, `headers` (pairs), and `capture`: names for parts of the
-answer that later steps refer to as {name}. `${p}` is the run's own prefix; `{"sleep": seconds}` waits."""
+"""Generates sequences of valid and invalid requests for the whole API.
+
+A step is a dict with these keys:
+    method, path    the request line
+    params          (name, value) pairs; the value None omits the "="
+    json or body    the request body
+    headers         (name, value) pairs
+    capture         names for parts of the response, which later steps refer to as {name}
+`${p}` stands for the run's unique prefix. The step `{"sleep": seconds}` waits."""
 import copy
 import json
 
@@ -10,7 +16,8 @@ import forms
 KEYS = ["a", "b", "a/b", "a/b/c", "a/", "x y", "%C3%BC", "a%2Fb", "a.b", "dir/..", "A", "", "a+b"]
 VALUES = ["", "1", "hello", "{\"x\": 1}", "\u00fc", "0" * 700, "a\nb"]
 NODES = ["${p}n1", "${p}n2", "${p}n3"]
-NODES_READ = NODES + ["${p}N1"]  # written in one case: which spelling a record keeps differs
+# Writes use only one spelling, because the products differ in which spelling they store.
+NODES_READ = NODES + ["${p}N1"]
 SERVICES = ["${p}web", "${p}db", "${p}Web", "${p}w.x"]
 CHECKS = ["${p}c1", "${p}c2"]
 NODE_IDS = ["5ca1ab1e-0000-4000-8000-00000000abc1", "5CA1AB1E-0000-4000-8000-00000000ABC1",
@@ -69,11 +76,12 @@ class Maker:
                   ("leader", None)]
         params = [self.pick(values) for _ in range(self.pick([0, 0, 0, 0, 1, 1, 2]))]
         if any(name == "index" for name, _ in params):
-            params.insert(0, ("wait", "20ms"))  # of several the first counts
+            # If a parameter is repeated, the first value applies.
+            params.insert(0, ("wait", "20ms"))
         return params
 
     def filter(self, filters):
-        """An expression of one to three comparisons, joined and negated at random."""
+        """Returns an expression of one to three comparisons, randomly joined and negated."""
         text = self.pick(filters)
         for _ in range(self.pick([0, 0, 0, 1, 1, 2])):
             other = self.pick(filters)
@@ -269,7 +277,7 @@ class Maker:
             params.append(("filter", self.filter(filters)))
         return {"method": "GET", "path": path, "params": params}
 
-    # --- the agent: its own lists, not what it tells the catalog later ---
+    # --- the agent's local state (not its later sync to the catalog) ---
 
     def agent_check(self):
         record = {"Name": "${p}chk"}
@@ -331,7 +339,7 @@ class Maker:
                 [] if self.chance(0.7) else [("filter", self.pick(filters + BAD_FILTERS))]}
 
     def agent_check_kinds(self):
-        """A check of any type, or of several at once, with whatever goes with one of them."""
+        """Registers a check of a random type, or of several types at once, with random options."""
         record = {"Name": "${p}chk", "ID": self.pick(CHECKS)}
         kinds = {"TTL": ["60s", "1ms", "0s", "-1s", "1"], "HTTP": ["http://127.0.0.1:1/x", "127.0.0.1", "x://y"],
                  "TCP": ["127.0.0.1:1", "127.0.0.1", "x:y:z"], "Args": [["true"], [], [""]],
@@ -340,7 +348,9 @@ class Maker:
         for kind in self.random.sample(sorted(kinds), self.pick([0, 1, 1, 1, 1, 2])):
             record[kind] = self.pick(kinds[kind])
         if "Args" in record or "ScriptArgs" in record:
-            record["ID"] = "${p}script"  # Consul's refusal takes away what was there by that id.
+            # Use a separate id: when Consul rejects a script check, it removes the existing check
+            # with that id.
+            record["ID"] = "${p}script"
         for field, values in (("Interval", ["600s", "600s", "600s", "1ms", "0s", "-1s", "x"]),):
             if self.chance(0.7):
                 record[field] = self.pick(values)
@@ -368,7 +378,7 @@ class Maker:
     # --- filters over all selectors ---
 
     def rich_register(self):
-        """An instance with something behind most selectors."""
+        """Registers an instance that has values for most selectors."""
         node = self.pick(NODES)
         service = {"Service": self.pick(SERVICES[:2]), "Port": self.pick([80, 8080, 0]),
                    "Tags": self.pick([["a", "b"], [], None, ["A", "", "a"]]), "Address": self.pick(["10.0.0.9", ""]),
@@ -399,10 +409,11 @@ class Maker:
             ("/v1/agent/services", expressions.SERVICE), ("/v1/agent/checks", expressions.CHECK)])
         text = self.expressions.filter(fields)
         if "Node" in fields and fields is not expressions.HEALTH:
-            text = "(%s) and Node != node1" % text  # The servers' own addresses are not the same.
+            # Exclude the server's own node, whose address differs between the two servers.
+            text = "(%s) and Node != node1" % text
         return {"method": "GET", "path": path, "params": [("filter", text)]}
 
-    # --- odd forms of everything ---
+    # --- unusual forms of all requests ---
 
     def form(self):
         method, path = self.pick(forms.ENDPOINTS)
@@ -421,7 +432,8 @@ class Maker:
         return step
 
     def document(self):
-        """A path that takes one, and one that is right or nearly so."""
+        """Returns the path of an endpoint that takes a JSON body, and a valid or nearly valid
+        body."""
         path = self.pick(["/v1/session/create", "/v1/txn", "/v1/catalog/register", "/v1/catalog/deregister",
                           "/v1/agent/service/register", "/v1/agent/check/register",
                           "/v1/agent/check/update/${p}c1", "/v1/coordinate/update",
@@ -519,7 +531,7 @@ class Maker:
         if path.startswith("/v1/agent/monitor") and method == "GET":
             path = "/v1/agent/monitor?loglevel=x"
         if path == "/v1/snapshot" and method == "PUT":
-            method = "GET"  # garbage is refused in other words; see test_archive.py
+            method = "GET"  # the error texts for an invalid archive differ; see test_archive.py
         if path.startswith("/v1/agent/maintenance") and method == "PUT":
             method = "GET"
         step = {"method": method, "path": path, "params": self.common()}
@@ -536,8 +548,8 @@ class Maker:
 
 
 def near(random, length):
-    """Instances with coordinates, then readings in their order. Coordinates are stored with the next
-    batch, so this waits for one."""
+    """Registers instances with coordinates, waits for the next batch of coordinate writes, and then
+    reads listings sorted with ?near."""
     maker = Maker(random)
     steps = []
     for number, node in enumerate(NODES + ["${p}n4"]):
@@ -576,7 +588,7 @@ FAMILIES = {
     "forms": [("form", 20), ("kv_put", 1), ("rich_register", 1)],
     "bodies": [("odd_body", 6), ("what_came_of_it", 2)],
     "other": [("other", 8), ("coordinate", 1), ("register", 1), ("event", 2), ("autopilot", 2)],
-    "near": None,  # these have an order of their own
+    "near": None,  # None: a dedicated function generates the family's steps
     "indexes": None,
     "blocking": None,
     "expiry": None,
@@ -595,7 +607,7 @@ def sequence(random, family, length):
 
 
 def dumps(step):
-    """The body's bytes; None: no body."""
+    """Returns the request body as a string, or None if the step has no body."""
     if "json" in step:
         return json.dumps(step["json"])
     return step.get("body")

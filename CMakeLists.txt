@@ -21,6 +21,10 @@ add_compile_definitions(_GNU_SOURCE)
 add_compile_options(-Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes
                     -Wmissing-prototypes -Wpointer-arith -Wcast-qual -fno-common
                     -fstack-protector-strong)
+if(CMAKE_C_COMPILER_ID STREQUAL "Clang")
+  # In C an enumerator is an int, and the code uses anonymous enums for integer constants.
+  add_compile_options(-Wno-enum-float-conversion)
+endif()
 if(PROCONSUL_WERROR)
   add_compile_options(-Werror)
 endif()

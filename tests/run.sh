@@ -95,9 +95,11 @@ check_ages() {
     ! grep -rnE '\bnow_ms - \w+->' server | sed 's/^/FAIL use duration_since_ms: /' | grep .
 }
 
+# The compile commands are gcc's, so the options that only clang needs are added here.
 check_tidy() {
     find raft kv session dns server -name '*.c' | xargs -P "$jobs" -n 4 clang-tidy --quiet \
-        --extra-arg=-Wno-ignored-optimization-argument -p build/release >"$logs/tidy-all.log" 2>&1
+        --extra-arg=-Wno-ignored-optimization-argument --extra-arg=-Wno-enum-float-conversion \
+        -p build/release >"$logs/tidy-all.log" 2>&1
     status=$?
     grep ' error: ' "$logs/tidy-all.log" | sed "s|^$root/|FAIL |" | sort -u
     return $status

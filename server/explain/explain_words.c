@@ -39,15 +39,15 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_NODE_PAUSED] = "{Node} resumed after a pause of {Span}",
     [JOURNAL_AGENT_STOPPED] = "The agent on {Node} received a shutdown request",
     [JOURNAL_LEADER_ELECTED] = "{Node} became the Raft leader[ after {Span} without a leader]",
-    [JOURNAL_LEADER_MISSED] = "{Node} had no leader for {Span}, could reach {Status} servers, and "
-                              "rejected {Detail} requests",
+    [JOURNAL_LEADER_MISSED] = ("{Node} had no leader for {Span}, could reach {Status} servers, and "
+                               "rejected {Detail} requests"),
     [JOURNAL_SERVER_UNREACHABLE] = "{Server} lost its connection to {Node}",
     [JOURNAL_SERVERS_CHANGED] = "The set of servers changed to {Detail}",
     [JOURNAL_STATE_RESTORED] =
         "A snapshot was restored, replacing all locks, sessions and services",
     [JOURNAL_SENDER_MUTED] =
-        "The client at {Address}[ (agent {Agent})] sent too many lock and session requests. The "
-        "journal omitted these requests until the rate dropped, but still recorded lost locks",
+        ("The client at {Address}[ (agent {Agent})] sent too many lock and session requests. The "
+         "journal omitted these requests until the rate dropped, but still recorded lost locks"),
 };
 
 static const struct verdict causes[JOURNAL_CAUSES] = {

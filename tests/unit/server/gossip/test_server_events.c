@@ -1,4 +1,5 @@
-/* User events as Consul's agents send them: the same bytes, whom they are for, what is kept. */
+/* Tests user events: that their encoding matches Consul's, which agents they are delivered to, and
+ * how many are retained. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -12,7 +13,7 @@
 
 #include "server/gossip/events.h"
 
-/* Of a real agent: tests/gossip/vectors/07-user-event.json. */
+/* An event recorded from a Consul agent (tests/gossip/vectors/07-user-event.json). */
 static const unsigned char recorded[] = "\x87\xa2ID\xd9\x24"
                                         "c1b5610a-7930-4df2-9530-b40b80f965f5\xa1n\xa6"
                                         "deploy\xa2nf\xa4"
@@ -132,7 +133,7 @@ static void what_is_no_event_of_a_user_is_passed_over(void **state)
     (void)state;
     agent_open(&a, "c3.*");
     for (size_t size = 0; size < payload.size; size++) {
-        events_receive(a.events, recorded_name, slice_from(payload.data, size), 1); /* cut off */
+        events_receive(a.events, recorded_name, slice_from(payload.data, size), 1); /* truncated */
     }
     events_receive(a.events, SLICE_LITERAL("consul:new-leader"), SLICE_LITERAL("a"), 1);
     events_receive(a.events, SLICE_EMPTY, payload, 1);

@@ -1,5 +1,6 @@
-/* Who is a member: found by id and by name, one for each node whatever it was called before, and
- * remembered over a restart. Real sockets, and times so short that a death is known at once. */
+/* Tests the member list: lookup by ID and by name, one entry per node even after a rename, and
+ * persistence across restarts. The tests use real sockets and very short timeouts, so that failures
+ * are detected quickly. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -24,11 +25,11 @@ enum { MEMBERS = 4, PORT = 8301, WAIT_MS_MAX = 60 * 1000 };
 static const char KEY[] = "pUqJrVyVRj5jsiYEkM/tFQ==";
 static const char OTHER_KEY[] = "AAECAwQFBgcICQoLDA0ODw==";
 
-/* Members 0 and 1 are servers, the others clients. */
+/* One member. Members 0 and 1 are servers, and the others are client agents. */
 struct one {
     struct membership_options options;
-    struct membership *membership; /* NULL: it does not run */
-    char join[80];                 /* the first one's address */
+    struct membership *membership; /* NULL while the member is stopped */
+    char join[80];                 /* address of member 0 */
     const char *joins[1];
     char dir[96];
     unsigned changes;
@@ -140,7 +141,7 @@ static void start(struct one *one)
     }
 }
 
-/* Fails after a while, naming what did not come. */
+/* Runs the loop until `condition` holds. Fails the test after WAIT_MS_MAX. */
 #define WAIT(pond, condition)                                                                      \
     do {                                                                                           \
         const uint64_t until_ms = uv_now(&(pond)->loop) + WAIT_MS_MAX;                             \
@@ -161,7 +162,7 @@ static void run(struct pond *pond, uint64_t ms)
     }
 }
 
-/* What `one` thinks of the member with this id; 0: there is none. */
+/* Returns the status of member number `id` as `one` sees it, or 0 if the member is unknown. */
 static int status(const struct one *one, int id)
 {
     const struct uuid uuid = {.bytes = {(uint8_t)(id + 1)}};
@@ -170,7 +171,8 @@ static int status(const struct one *one, int id)
     return member == NULL ? 0 : (int)member->status;
 }
 
-/* Reads a file of its folder serf/, and returns the file's mode; 0: there is none. */
+/* Reads a file from the member's serf/ directory. Returns the file's mode, or 0 if it cannot be
+ * opened. */
 static int file_read(const struct one *one, const char *name, char text[1024])
 {
     struct stat file;
@@ -197,7 +199,7 @@ static bool remembers(const struct one *one, const char *what)
     return file_read(one, "local.snapshot", text) != 0 && strstr(text, what) != NULL;
 }
 
-/* --- the tests --- */
+/* --- membership --- */
 
 static void clients_are_members_and_servers_come_first(void **state)
 {
@@ -226,7 +228,7 @@ static void clients_are_members_and_servers_come_first(void **state)
             assert_true(k == 0 || server == (k < membership_server_count(membership)));
         }
     }
-    /* What changes is told. */
+    /* A change of a member's tags reaches the others and triggers their callbacks. */
     const unsigned changes = pond->ones[3].changes;
     membership_bootstrapped(pond->ones[0].membership);
     WAIT(pond, membership_find(pond->ones[3].membership, &pond->ones[0].options.self.id)
@@ -249,11 +251,11 @@ static void a_node_is_its_id_whatever_it_is_called(void **state)
     start(moving);
     WAIT(pond, membership_find_name(watcher->membership, SLICE_LITERAL("renamed")) != NULL);
     assert_int_equal(membership_count(watcher->membership), 2);
-    run(pond, 2000); /* Meanwhile the old name has failed. */
+    run(pond, 2000); /* Wait until the old name has been marked failed. */
     assert_int_equal(membership_count(watcher->membership), 2);
     assert_int_equal(status(watcher, 2), MEMBER_ALIVE);
 
-    /* Elsewhere, and with its first name. */
+    /* The node returns on another port with its original name. */
     stop(moving);
     (void)strcpy(moving->options.self.name, "m2");
     moving->options.self.serf_port++;
@@ -263,7 +265,7 @@ static void a_node_is_its_id_whatever_it_is_called(void **state)
     assert_int_equal(membership_at(watcher->membership, 1)->serf_port, PORT + 1);
 }
 
-/* Else a copied data folder could take a server's place. */
+/* Otherwise a node started from a copy of a server's data directory could replace that server. */
 static void of_two_living_nodes_with_one_id_the_first_counts(void **state)
 {
     struct pond *pond = *state;
@@ -297,7 +299,7 @@ static void members_are_remembered_until_one_leaves(void **state)
     one->options.join_count = 0;
     start(one);
     WAIT(pond, status(one, 0) == MEMBER_ALIVE);
-    run(pond, 200); /* The first word of the other may be faster than what it knows. */
+    run(pond, 200); /* The other member's first packet may arrive before its full state does. */
 
     membership_leave(one->membership, on_left, one);
     WAIT(pond, one->left);
@@ -340,7 +342,8 @@ static void who_is_in_no_allowed_network_is_refused(void **state)
     static const char *const allowed[] = {"10.0.0.0/8", first};
 
     (void)snprintf(first, sizeof(first), "%s/31", pond->ones[0].options.self.address);
-    /* Addresses end in 1 to 4: the first one's network has 0 and 1. */
+    /* The members' addresses end in 1 to 4. This /31 network covers .0 and .1, so it allows only
+     * member 0. */
     pond->ones[0].options.allowed = allowed;
     pond->ones[0].options.allowed_count = 2;
     start(&pond->ones[0]);
@@ -360,7 +363,7 @@ static void who_finds_nobody_gives_up_if_it_is_told_to(void **state)
     WAIT(pond, pond->ones[2].alone);
 }
 
-/* --- keys --- */
+/* --- encryption keys --- */
 
 static void keys_are_kept_and_better_than_the_configurations(void **state)
 {
@@ -377,7 +380,7 @@ static void keys_are_kept_and_better_than_the_configurations(void **state)
     WAIT(pond, file_read(one, "local.keyring", text) == 0600);
     assert_string_equal(text, "[\"pUqJrVyVRj5jsiYEkM/tFQ==\"]");
 
-    /* With a key that others do not have, nobody is there. */
+    /* A member with a different key sees no other members. */
     pond->ones[2].options.encrypt = OTHER_KEY;
     start(&pond->ones[2]);
     run(pond, 1500);

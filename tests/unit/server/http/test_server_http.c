@@ -1,6 +1,6 @@
-/* The HTTP server over a socket: framing, order of answers, limits, blocking queries and what
- * happens when clients go away or the server stops. What Consul answers on each endpoint is held by
- * the conformance suite; here stands what it does not see. */
+/* Tests the HTTP server over a socket: framing, response order, limits, blocking queries,
+ * disconnecting clients and shutdown. The conformance suite compares each endpoint's responses with
+ * Consul's; this file covers what that suite cannot observe. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -13,10 +13,10 @@
 
 #include "tests/unit/support/http_client.h"
 
-/* --- request smuggling: one head, one reading --- */
+/* --- request smuggling --- */
 
-/* What a proxy before us might have read differently is refused, and nothing behind it in the same
- * bytes is taken for a request of its own. */
+/* A request that a proxy in front of the server might frame differently is rejected. The bytes that
+ * follow it are not treated as another request. */
 static void test_ambiguous_framing_is_refused(void **state)
 {
     static const struct {
@@ -123,7 +123,7 @@ static void test_ambiguous_framing_is_refused(void **state)
         }
         client_close(&client);
     }
-    assert_int_equal(fixture->replica.index, 1); /* Nothing but the fixture's node was written. */
+    assert_int_equal(fixture->replica.index, 1); /* Only the fixture's node was written. */
 }
 
 static void test_nul_in_a_header_is_refused(void **state)
@@ -138,9 +138,9 @@ static void test_nul_in_a_header_is_refused(void **state)
     client_close(&client);
 }
 
-/* --- order and keep-alive --- */
+/* --- response order and keep-alive --- */
 
-/* Answers go out in order, so what is behind a sleeping query waits for it. */
+/* Responses are sent in request order, so requests behind a blocking query wait for it. */
 static void test_pipelined_requests_wait_for_a_parked_one(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -205,7 +205,7 @@ static void test_unwanted_bodies_do_not_spoil_the_connection(void **state)
 
 /* --- limits --- */
 
-/* Consul 1.8 looked at Content-Length alone (CVE-2025-11374). */
+/* Consul 1.8 checked only Content-Length (CVE-2025-11374). */
 static void test_chunked_bodies_are_limited_by_what_arrives(void **state)
 {
     enum { CHUNK_BYTES = 0x8000 };
@@ -232,7 +232,8 @@ static void test_chunked_bodies_are_limited_by_what_arrives(void **state)
     client_close(&client);
 }
 
-/* Archives to restore are large: few are in memory at once, however many clients send one. */
+/* Snapshot archives are large, so the server accepts only a few at a time, however many clients
+ * send one. */
 static void test_few_archives_are_taken_in_at_once(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -252,10 +253,10 @@ static void test_few_archives_are_taken_in_at_once(void **state)
     client_send(fixture, &late, "GET /v1/kv/a HTTP/1.1\r\nHost: x\r\n\r\n");
     client_expect(fixture, &late, "HTTP/1.1 404 ", 1);
 
-    /* A place is free when its client goes amid the body, */
+    /* A slot is released when its client disconnects in the middle of the body. */
     client_close(&senders[0]);
     turn_until(fixture, fixture->server.http->archives < HTTP_ARCHIVES_MAX);
-    /* and after an answer; here everything that the fixture is asked for is a 404. */
+    /* A slot is also released after the response, which is always 404 in this fixture. */
     for (unsigned i = 1; i <= 2 * HTTP_ARCHIVES_MAX; i++) {
         client_open(fixture, &body);
         client_send(fixture, &body, empty);
@@ -269,7 +270,8 @@ static void test_few_archives_are_taken_in_at_once(void **state)
     turn_until(fixture, fixture->server.http->archives == 0);
 }
 
-/* What waits for the next batch is bounded in bytes: a name as long as a body is no node's. */
+/* Coordinate updates are queued for the next batch, and the queue's memory must be bounded. An
+ * update is dropped if its node name is too long to be valid. */
 static void test_coordinates_of_impossible_names_are_not_kept(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -302,7 +304,7 @@ static void test_heads_are_limited(void **state)
     struct client client;
 
     memset(filler, 'y', sizeof(filler));
-    /* Without end. */
+    /* A header that never ends. */
     client_open(fixture, &client);
     client_send(fixture, &client, line);
     client_send(fixture, &client, "A: ");
@@ -312,7 +314,7 @@ static void test_heads_are_limited(void **state)
     client_expect_close(fixture, &client);
     assert_int_equal(count_text(&client, "HTTP/1.1 431 "), 1);
     client_close(&client);
-    /* Too many. */
+    /* Too many headers. */
     client_open(fixture, &client);
     client_send(fixture, &client, line);
     for (int i = 0; i <= HTTP_HEADERS_COUNT_MAX; i++) {
@@ -322,7 +324,7 @@ static void test_heads_are_limited(void **state)
     client_expect_close(fixture, &client);
     assert_int_equal(count_text(&client, "HTTP/1.1 431 "), 1);
     client_close(&client);
-    /* A target beyond its limit. */
+    /* A request target that is too long. */
     client_open(fixture, &client);
     client_send(fixture, &client, "GET /v1/kv/");
     for (int i = 0; i < 65; i++) {
@@ -361,7 +363,8 @@ static void test_too_many_connections_of_one_client_are_told(void **state)
     }
 }
 
-/* Without descriptors connections are shed; with some again they are served. */
+/* The server drops new connections while it has no file descriptors, and serves them again once it
+ * has some. */
 static void test_running_out_of_descriptors_is_survived(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -369,7 +372,8 @@ static void test_running_out_of_descriptors_is_survived(void **state)
     struct client late;
     struct rlimit limit;
 
-    client_open(fixture, &clients[0]); /* Highest descriptor so far, more or less. */
+    /* This connection is accepted before the limit is lowered. */
+    client_open(fixture, &clients[0]);
     client_send(fixture, &clients[0], "GET / HTTP/1.1\r\nHost: x\r\n\r\n");
     client_expect(fixture, &clients[0], "Consul Agent", 1);
     for (size_t i = 1; i < 8; i++) {
@@ -379,7 +383,8 @@ static void test_running_out_of_descriptors_is_survived(void **state)
     const struct rlimit low = {.rlim_cur = (rlim_t)clients[7].fd + 1, .rlim_max = limit.rlim_max};
 
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &low), 0);
-    client_expect_close(fixture, &clients[7]); /* Shed, or this tests nothing. */
+    /* The connection must be dropped, or the test proves nothing. */
+    client_expect_close(fixture, &clients[7]);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &limit), 0);
     client_send(fixture, &clients[0], "GET / HTTP/1.1\r\nHost: x\r\n\r\n");
     client_expect(fixture, &clients[0], "Consul Agent", 2);
@@ -392,7 +397,7 @@ static void test_running_out_of_descriptors_is_survived(void **state)
     }
 }
 
-/* As many requests as the kernel takes. */
+/* Sends requests until the kernel accepts no more. */
 static void send_ahead(const struct client *client)
 {
     static const char more[] = "GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n";
@@ -401,7 +406,7 @@ static void send_ahead(const struct client *client)
     }
 }
 
-/* What a client sends ahead of its answers is bounded: the rest stays in its own kernel. */
+/* The server buffers a bounded amount of pipelined requests and leaves the rest in the kernel. */
 static void test_pipelining_is_bounded(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -422,7 +427,7 @@ static void test_pipelining_is_bounded(void **state)
     client_close(&client);
 }
 
-/* --- clients that go away --- */
+/* --- clients that disconnect --- */
 
 static void test_a_vanished_client_leaves_no_waiter(void **state)
 {
@@ -452,7 +457,8 @@ static void test_a_reset_connection_leaves_no_waiter(void **state)
     assert_int_equal(watch_table_count(fixture->server.watches), 0);
 }
 
-/* Found by fuzzing: its connection was kept for an answer that nobody owed. */
+/* Regression test, found by fuzzing: the connection stayed open, waiting for a response that no
+ * handler would send. */
 static void test_a_client_may_leave_amid_its_body(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -467,7 +473,8 @@ static void test_a_client_may_leave_amid_its_body(void **state)
     assert_int_equal(fixture->replica.index, 1);
 }
 
-/* The write goes on; only nobody hears of it. Its connection lives until the outcome is known. */
+/* The write proceeds although nobody receives its result. The connection is freed only when the
+ * outcome is known. */
 static void test_a_client_may_leave_during_its_write(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -504,7 +511,7 @@ static void test_a_read_that_nobody_waits_for_is_withdrawn(void **state)
     assert_int_equal(fixture->replica.withdrawn, 1);
 }
 
-/* --- errors of the replica --- */
+/* --- replica errors --- */
 
 static void test_without_a_leader_reads_and_writes_fail_and_stale_goes_on(void **state)
 {
@@ -524,7 +531,8 @@ static void test_without_a_leader_reads_and_writes_fail_and_stale_goes_on(void *
     client_close(&client);
 }
 
-/* The end of a wait proves nothing: who has lost the leader meanwhile must not answer. */
+/* A timeout does not prove that the data is still current. A server that lost its leader during the
+ * wait must return an error. */
 static void test_a_wait_that_ends_without_a_leader_is_an_error(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -532,14 +540,14 @@ static void test_a_wait_that_ends_without_a_leader_is_an_error(void **state)
 
     client_open(fixture, &client);
     client_send(fixture, &client, "GET /v1/kv/a?index=99&wait=50ms HTTP/1.1\r\nHost: x\r\n\r\n");
-    /* Its time cannot be over in the turn in which it falls asleep. */
+    /* The wait cannot expire in the loop iteration that parks the query. */
     turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
     fixture->replica.failure = REPLICA_ENOLEADER;
     client_expect(fixture, &client, "No cluster leader", 1);
     client_close(&client);
 }
 
-/* --- slow readers, large answers --- */
+/* --- slow readers and large responses --- */
 
 static void test_a_large_answer_arrives_whole(void **state)
 {
@@ -570,7 +578,7 @@ static void test_a_large_answer_arrives_whole(void **state)
     client_close(&client);
 }
 
-/* --- stopping --- */
+/* --- shutdown --- */
 
 static void on_drained(void *context)
 {
@@ -598,7 +606,7 @@ static void test_draining_answers_what_is_there_and_closes(void **state)
     client_expect_close(fixture, &waiter);
     assert_int_equal(count_text(&waiter, "HTTP/1.1 404 "), 1);
     turns(fixture, 30);
-    assert_false(drained); /* The write is still under way. */
+    assert_false(drained); /* The write is still in progress. */
     fake_turn(&fixture->replica.turn);
     client_expect(fixture, &writer, "true", 1);
     turn_until(fixture, drained);
@@ -607,9 +615,9 @@ static void test_draining_answers_what_is_there_and_closes(void **state)
     client_close(&writer);
 }
 
-/* --- memory of waiters --- */
+/* --- memory use of blocking queries --- */
 
-/* Goal: 1 KiB over the socket's own, for a waiter. */
+/* A parked connection should need about 1 KiB in addition to its socket. */
 static void test_a_parked_connection_is_small(void **state)
 {
     struct http_fixture *fixture = *state;

@@ -1,5 +1,5 @@
-/* One request, one reading: each corner of HTTP's framing with its outcome. What is refused stands
- * in test_server_http.c; here stands what is taken, and as what. */
+/* Tests that each corner case of HTTP framing has exactly one interpretation. This file focuses on
+ * requests that are accepted; test_server_http.c has more that are rejected. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -15,15 +15,15 @@
 #define LEADER "\"127.0.0.1:8300\""
 
 struct framing_case {
-    const char *name;     /* with its outcome */
-    const char *request;  /* what follows it on the connection is FOLLOW */
-    const char *status;   /* of the first answer */
-    const char *expected; /* somewhere in the answers; NULL: nothing in particular */
-    bool closes;          /* the connection ends with that answer; else FOLLOW is answered too */
+    const char *name;     /* describes the case and its outcome */
+    const char *request;  /* the test sends FOLLOW after it */
+    const char *status;   /* status of the first response */
+    const char *expected; /* text that must occur in the responses, or NULL */
+    bool closes;          /* the connection closes after the first response, so FOLLOW gets none */
 };
 
 static const struct framing_case cases[] = {
-    /* lengths */
+    /* Body lengths and chunks. */
     {"leading zeros of Content-Length are decimal",
      "PUT /v1/kv/a HTTP/1.1\r\n" HOST "Content-Length: 0003\r\n\r\nabc", "200 OK", "true", false},
     {"a GET's body is passed over",
@@ -77,7 +77,7 @@ static const struct framing_case cases[] = {
      "PUT /v1/kv/a HTTP/1.1\r\n" HOST "Content-Length: 4611686018427387904\r\n\r\nabc",
      "413 Request Entity Too Large", NULL, true},
 
-    /* lines */
+    /* Line endings and header syntax. */
     {"lines that end in LF alone are lines", "GET /v1/kv/none HTTP/1.1\nHost: x\n\n",
      "404 Not Found", NULL, false},
     {"an empty line before a request is skipped", "\r\nGET /v1/kv/none HTTP/1.1\r\n" HOST "\r\n",
@@ -92,7 +92,7 @@ static const struct framing_case cases[] = {
     {"a header without a name is refused", "GET / HTTP/1.1\r\n" HOST ": a\r\n\r\n",
      "400 Bad Request", NULL, true},
 
-    /* the connection */
+    /* Connection, Upgrade and Expect headers. */
     {"close ends it", "GET / HTTP/1.1\r\n" HOST "Connection: close\r\n\r\n", "200 OK",
      "Connection: close\r\n", true},
     {"close with a tab behind it ends it", "GET / HTTP/1.1\r\n" HOST "Connection: close\t\r\n\r\n",
@@ -123,7 +123,7 @@ static const struct framing_case cases[] = {
     {"another expectation fails", "PUT /v1/kv/a HTTP/1.1\r\n" HOST "Expect: 200-ok\r\n\r\n",
      "417 Expectation Failed", NULL, true},
 
-    /* targets */
+    /* Request targets. */
     {"the path of an absolute target counts, not its host",
      "GET http://elsewhere/v1/kv/none HTTP/1.1\r\n" HOST "\r\n", "404 Not Found", NULL, false},
     {"CONNECT is refused", "CONNECT x:80 HTTP/1.1\r\n" HOST "\r\n", "400 Bad Request", NULL, true},
@@ -181,7 +181,7 @@ static void each_corner_of_framing_has_one_outcome(void **state)
     }
 }
 
-/* The same, byte by byte, so that every place is one where the input may end for now. */
+/* Sends the same cases byte by byte, so that the parser has to pause at every position. */
 static void each_corner_has_the_same_outcome_byte_by_byte(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -190,7 +190,7 @@ static void each_corner_has_the_same_outcome_byte_by_byte(void **state)
         struct client client;
 
         if (strstr(cases[i].request, "100-continue") != NULL) {
-            continue; /* Its body comes late here: 100 is told. */
+            continue; /* The body would arrive late here, so the server would send 100 Continue. */
         }
         client_open(fixture, &client);
         for (const char *at = cases[i].request; *at != '\0'; at++) {
@@ -208,7 +208,7 @@ static void each_corner_has_the_same_outcome_byte_by_byte(void **state)
     }
 }
 
-/* --- names of keys --- */
+/* --- key names --- */
 
 static void escapes_in_a_key_are_decoded_once(void **state)
 {
@@ -292,7 +292,8 @@ static void a_body_that_will_be_refused_is_not_told_to_come(void **state)
     client_close(&client);
 }
 
-/* The client need not send the body after a final response, so what follows may be a request. */
+/* After a final response the client need not send the body, so the server cannot tell whether the
+ * next bytes are a body or a request. */
 static void a_response_before_an_expected_body_closes_the_connection(void **state)
 {
     static const char *const starts[] = {
@@ -320,7 +321,7 @@ static void a_response_before_an_expected_body_closes_the_connection(void **stat
     }
 }
 
-/* --- hygiene --- */
+/* --- protection against script and header injection --- */
 
 static void a_raw_value_is_never_a_page(void **state)
 {
@@ -364,7 +365,7 @@ static void what_a_client_sent_comes_back_as_text_alone(void **state)
     }
 }
 
-/* --- trickles --- */
+/* --- slow clients --- */
 
 static struct http_conn *only_conn(struct http_fixture *fixture)
 {
@@ -416,17 +417,17 @@ static void a_head_in_drops_does_not_renew_its_time(void **state)
     client_close(&client);
 }
 
-/* Who does not go on is closed when the time of what it does is over; only what waits for us, or
- * for something to happen, is not. */
+/* A connection that makes no progress is closed when the timeout for its state expires. The
+ * exception is a connection that waits for the server, such as a blocking query. */
 static void each_state_of_a_connection_has_its_time(void **state)
 {
     static const struct {
         const char *name, *sent;
         enum http_conn_state state;
-        bool begun; /* something of a head is there */
+        bool begun; /* part of a request head has arrived */
         uint64_t ms_max;
-        unsigned answers; /* before its time is over */
-        bool answered;    /* when it is; else closed */
+        unsigned answers; /* number of responses before the timeout */
+        bool answered;    /* the timeout sends a response instead of closing the connection */
     } states[] = {
         {"connected and silent", "", HTTP_CONN_HEAD, false, HTTP_IDLE_TIMEOUT_MS, 0, false},
         {"idle behind an answer", FOLLOW, HTTP_CONN_HEAD, false, HTTP_IDLE_TIMEOUT_MS, 1, false},
@@ -475,7 +476,8 @@ static void each_state_of_a_connection_has_its_time(void **state)
     }
 }
 
-/* The answer is larger than what sockets take; the rest waits in memory, for a while. */
+/* The responses do not fit into the socket buffers. The rest stays in memory only until the write
+ * timeout. */
 static void who_does_not_read_its_answer_is_closed(void **state)
 {
     enum { COUNT = 16, BYTES = 512 * 1024 };

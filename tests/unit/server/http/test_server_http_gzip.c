@@ -1,5 +1,6 @@
-/* Content-Encoding: gzip: who asks for it, and answers that are the same with it and without, of
- * any size, framing and speed; few compressors whatever the clients do. */
+/* Tests gzip compression of responses: how Accept-Encoding is interpreted, that the content is the
+ * same with and without gzip for any size, framing and client speed, and that the number of
+ * compressors is bounded. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -12,14 +13,14 @@
 #include "tests/unit/support/http_client.h"
 
 enum {
-    LONG_COUNT = 3000, /* entries: more than one piece looks at */
+    LONG_COUNT = 3000, /* more entries than one chunk of a listing covers */
     LONG_VALUE_BYTES = 1024,
     INFLATED_BYTES_MAX = 64 * 1024 * 1024,
 };
 
-/* --- who asks --- */
+/* --- Accept-Encoding --- */
 
-/* As Consul 1.8.7 answers, but for the rows that say otherwise. */
+/* The expected results are those of Consul 1.8.7, except where noted. */
 static void accept_encoding_is_read_as_consul_does(void **state)
 {
     static const struct {
@@ -76,7 +77,8 @@ static void accept_encoding_is_read_as_consul_does(void **state)
         {"\"gzip\"", false},
         {"gzip\xa0", false},
         {"\tgzip\t", true},
-        /* Consul says yes; RFC 9110 says no, or that it is no number. */
+        /* Consul accepts the following values. By RFC 9110 they either decline gzip or have an
+         * invalid weight. */
         {"gzip;Q=0", false},
         {"gzip;q=0;x=1", false},
         {"gzip;q=0;", false},
@@ -97,7 +99,7 @@ static void accept_encoding_is_read_as_consul_does(void **state)
 
 /* --- compressors --- */
 
-/* Bytes that do not compress, others for each seed. */
+/* Fills `out` with incompressible bytes that depend on `seed`. */
 static void fill_random(char *out, size_t size, uint64_t seed)
 {
     uint64_t random = 88172645463325252ULL + seed;
@@ -110,7 +112,7 @@ static void fill_random(char *out, size_t size, uint64_t seed)
     }
 }
 
-/* One whole gzip stream and nothing behind it. */
+/* Decompresses `packed`, which must be exactly one complete gzip stream. */
 static void inflate_all(struct slice packed, struct buffer *out)
 {
     z_stream stream = {0};
@@ -134,7 +136,7 @@ static void inflate_all(struct slice packed, struct buffer *out)
     assert_int_equal(inflateEnd(&stream), Z_OK);
 }
 
-/* 300,000 bytes, the first half of which cannot be compressed. */
+/* Returns 300,000 bytes, of which the first half is incompressible. The caller frees them. */
 static char *half_random(void)
 {
     char *bytes = malloc(300000);
@@ -220,12 +222,12 @@ static void there_are_no_more_compressors_than_are_allowed(void **state)
     http_gzip_pool_deinit(&pool);
 }
 
-/* --- answers --- */
+/* --- responses --- */
 
-/* One answer as it was received. */
+/* One received response. */
 struct answer {
-    char *head; /* in the client's data: with its blank line cut off; to be read before the next */
-    struct buffer sent, body; /* as sent, without chunks; and decoded */
+    char *head;               /* status line and headers, without the final blank line; owned */
+    struct buffer sent, body; /* the body without chunk framing, before and after decompression */
     bool gzip, chunked;
 };
 
@@ -244,7 +246,8 @@ static bool has_line(const struct answer *answer, const char *line)
     return at != NULL && at[-1] == '\n';
 }
 
-/* Takes chunks from `at` on. Behind the last one; NULL while it has not come. */
+/* Appends the chunks that start at `at` to `out`. Returns the position after the last chunk, or
+ * NULL if that chunk has not arrived yet. */
 static const char *take_chunks(const char *at, const char *end, struct buffer *out)
 {
     for (;;) {
@@ -265,7 +268,7 @@ static const char *take_chunks(const char *at, const char *end, struct buffer *o
     }
 }
 
-/* Takes the first answer off what the client has. False: it is not whole. */
+/* Moves the first response from the client's data to `out`. Returns false if it is incomplete. */
 static bool take_answer(struct client *client, bool head_only, struct answer *out)
 {
     const char *blank = client->data == NULL ? NULL : strstr(client->data, "\r\n\r\n");
@@ -318,7 +321,7 @@ static void expect_answer(struct http_fixture *fixture, struct client *client, b
         const bool closed = client->closed;
 
         client_read(client);
-        /* A long one is looked through again and again: not each time that some of it came. */
+        /* Each attempt parses the response from the start, so try less often when it is long. */
         if (i % 16 == 0 || client->closed || client->size < 65536) {
             if (take_answer(client, head_only, out)) {
                 return;
@@ -343,7 +346,8 @@ static void ask(struct http_fixture *fixture, struct client *client, const char 
 
 static const char takes_gzip[] = "Accept-Encoding: gzip\r\n";
 
-/* Asks without and with gzip: `plain` and `packed` are the same content. */
+/* Sends the request without and with gzip, and asserts that both responses have the same status and
+ * content. */
 static void ask_both(struct http_fixture *fixture, const char *request, struct answer *plain,
                      struct answer *packed)
 {
@@ -380,7 +384,8 @@ static void put_many(struct http_fixture *fixture, int count)
     fake_begin(&fixture->replica);
     for (int i = 0; i < count; i++) {
         (void)snprintf(key, sizeof(key), "long/%05d/x", i);
-        fill_random(value, sizeof(value), (uint64_t)i); /* Who does not read is to be seen. */
+        /* Incompressible values fill the socket buffers of a client that does not read. */
+        fill_random(value, sizeof(value), (uint64_t)i);
         http_fixture_put(fixture, key, value, sizeof(value));
     }
     fake_commit(&fixture->replica);
@@ -410,9 +415,10 @@ static void answers_have_gzip_where_consuls_have_it(void **state)
         {"GET /v1/session/list", "200", true},
         {"GET /v1/status/leader", "200", true},
         {"GET /v1/nothing", "404", false},
-        {"GET /", "200", false}, /* no endpoint: it does not Vary */
+        {"GET /", "200", false}, /* not an API endpoint, so no Vary header */
         {"GET /v1//kv/key", "301", false},
-        {"GET /v1/kv/empty?raw", "200", false}, /* Consul: gzip of no bytes, which is not gzip */
+        /* Consul labels the empty body as gzip, which is invalid. */
+        {"GET /v1/kv/empty?raw", "200", false},
     };
     struct http_fixture *fixture = *state;
 
@@ -514,7 +520,7 @@ static void a_client_of_http_1_0_gets_gzip_without_chunks(void **state)
     }
 }
 
-/* Answers of all kinds, one after the other, to a client that has sent all and closed its side. */
+/* The client sends all requests at once and then closes its sending side. */
 static void pipelined_requests_are_answered_in_order_each_as_it_asked(void **state)
 {
     static const struct {
@@ -555,8 +561,8 @@ static void pipelined_requests_are_answered_in_order_each_as_it_asked(void **sta
     client_close(&client);
 }
 
-/* More than one turn of the loop may compress: what is left is done in later turns, or not at all.
- */
+/* The responses exceed what one loop iteration may compress. The rest is compressed in later
+ * iterations or sent uncompressed. */
 static void many_answers_at_once_are_all_right(void **state)
 {
     enum { CLIENTS = 60, EACH = 4 };
@@ -579,7 +585,8 @@ static void many_answers_at_once_are_all_right(void **state)
             assert_int_equal(write(clients[i].fd, text, sizeof(text) - 1), sizeof(text) - 1);
         }
     }
-    turn_until(fixture, !TAILQ_EMPTY(&fixture->server.http->streams)); /* Some are put off. */
+    /* Some responses are deferred. */
+    turn_until(fixture, !TAILQ_EMPTY(&fixture->server.http->streams));
     for (size_t i = 0; i < CLIENTS; i++) {
         for (size_t j = 0; j < EACH; j++) {
             expect_answer(fixture, &clients[i], false, &packed);
@@ -592,7 +599,7 @@ static void many_answers_at_once_are_all_right(void **state)
     answer_deinit(&packed);
 }
 
-/* --- waiters --- */
+/* --- blocking queries --- */
 
 static void waiters_for_the_same_get_it_with_gzip_and_without(void **state)
 {
@@ -649,12 +656,12 @@ static void ask_and_stall(struct http_fixture *fixture, struct client *client, c
     ask(fixture, client, request, takes_gzip);
     turn_until(fixture, fixture->server.http->conns != NULL &&
                             fixture->server.http->conns->state == HTTP_CONN_WRITE);
-    /* No slow machine comes to its end. */
+    /* Keep the deadline from expiring on a slow machine. */
     http_conn_set_deadline(fixture->server.http->conns, 3600 * 1000);
 }
 
-/* The rest waits as it is, its compressor for the client: a piece of what it makes, and no
- * snapshot. */
+/* For a stalled client, the rest of the listing is copied uncompressed and the store snapshot is
+ * released. The stream retains its compressor and a bounded amount of compressed output. */
 static void a_slow_reader_of_gzip_keeps_no_snapshot_and_gets_all_of_it_in_the_end(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -700,7 +707,8 @@ static void when_all_compressors_are_in_use_answers_go_as_they_are(void **state)
     put_random(fixture, "big", 200000);
     ask_and_stall(fixture, &client, request);
     assert_int_equal(http->gzip.count, 1);
-    http->gzip.count += HTTP_GZIP_MAX - 1; /* Those of others. */
+    /* Pretend that other clients use the remaining compressors. */
+    http->gzip.count += HTTP_GZIP_MAX - 1;
     client_open(fixture, &other);
     ask(fixture, &other, request, takes_gzip);
     expect_answer(fixture, &other, false, &answer);
@@ -709,10 +717,11 @@ static void when_all_compressors_are_in_use_answers_go_as_they_are(void **state)
     expect_answer(fixture, &other, false, &answer);
     assert_false(answer.gzip);
     assert_int_equal(answer.body.size, 200000);
-    ask(fixture, &other, "GET /v1/kv/long/00000/x", takes_gzip); /* In one go: as ever. */
+    /* A small response is compressed in one step, which still works. */
+    ask(fixture, &other, "GET /v1/kv/long/00000/x", takes_gzip);
     expect_answer(fixture, &other, false, &answer);
     assert_true(answer.gzip);
-    client_close(&client); /* It gives up. */
+    client_close(&client); /* This releases the stalled client's compressor. */
     turn_until(fixture, http->gzip.count == HTTP_GZIP_MAX - 1);
     ask(fixture, &other, "GET /v1/kv/big?raw", takes_gzip);
     expect_answer(fixture, &other, false, &answer);
@@ -754,7 +763,7 @@ static void a_server_may_stop_amid_gzip(void **state)
     for (size_t i = 0; i < 2; i++) {
         client_close(&clients[i]);
     }
-    /* teardown asserts that nothing is left. */
+    /* teardown() asserts that nothing has leaked. */
 }
 
 int main(void)

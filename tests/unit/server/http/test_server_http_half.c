@@ -1,6 +1,7 @@
-/* Clients that end their side after the last request, as `nc -N` does: what they asked for whole is
- * answered in order, whatever it waits for, and the connection ends. Only what sleeps until
- * something happens ends with them, since one that has gone altogether looks the same. */
+/* Tests clients that close their sending side after the last request, as `nc -N` does. Every
+ * complete request gets its response in order, and then the connection closes. Only blocking
+ * queries are abandoned, because the server cannot distinguish such a client from one that has
+ * disconnected. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -21,14 +22,14 @@
 
 enum {
     LARGE_COUNT = 4,
-    LARGE_BYTES = 512 * 1024, /* beyond what a socket takes in one go */
+    LARGE_BYTES = 512 * 1024, /* more than a socket accepts in one write */
 };
 
 struct half_case {
-    const char *name; /* with its outcome */
+    const char *name; /* describes the case and its outcome */
     const char *request;
-    const char *answers[6]; /* in this order; beginnings of status lines, or what is in them */
-    unsigned count;         /* of answers */
+    const char *answers[6]; /* texts that must occur in the responses, in this order */
+    unsigned count;         /* expected number of responses */
 };
 
 static const struct half_case cases[] = {
@@ -75,7 +76,7 @@ static const struct half_case cases[] = {
      {"200 OK", "Connection: close"},
      1},
 
-    /* what is not whole */
+    /* Incomplete requests. */
     {"half a head is refused", "GET /v1/kv/sm", {"400 Bad Request"}, 1},
     {"half a head behind a request is refused, and the request answered",
      GET("/v1/kv/small") "GET /v1/kv/sm",
@@ -100,7 +101,7 @@ static const struct half_case cases[] = {
     {"nothing is answered to nothing", "", {NULL}, 0},
     {"an empty line is nothing", "\r\n", {NULL}, 0},
 
-    /* what sleeps */
+    /* Blocking queries. */
     {"a blocking query ends", GET("/v1/kv/small" SLEEPING), {NULL}, 0},
     {"a blocking query of a listing ends", GET("/v1/kv/large" SLEEPING "&recurse"), {NULL}, 0},
     {"a blocking query ends, and what was asked before it is answered",
@@ -109,7 +110,8 @@ static const struct half_case cases[] = {
      1},
 };
 
-/* What is held is let go, as when the leader is confirmed. */
+/* Completes the reads and writes that the fake replica holds, as if the leader had confirmed
+ * them. */
 static void let_go(struct http_fixture *fixture)
 {
     struct replica *replica = &fixture->replica;
@@ -173,8 +175,8 @@ static void fill(struct http_fixture *fixture)
     free(value);
 }
 
-/* `held`: nothing is confirmed or committed before the end has come. `late`: all that can be done
- * was done before it comes. */
+/* Runs one case. With `held`, no read or write completes before the client closes its side. With
+ * `late`, the server first does all the work that it can. */
 static void run(struct http_fixture *fixture, const struct half_case *half, bool held, bool late)
 {
     struct client client;
@@ -205,7 +207,7 @@ static void each_half_closed_connection_has_one_outcome(void **state)
             run(fixture, &cases[i], (how & 1) != 0, (how & 2) != 0);
         }
     }
-    /* Nothing was stored of what was cut. */
+    /* No truncated body was stored. */
     struct client client;
 
     client_open(fixture, &client);

@@ -1,4 +1,5 @@
-/* How many requests pass: buckets that nothing fills again, so that no clock decides. */
+/* Tests HTTP rate limits. The token buckets do not refill, so the results do not depend on the
+ * clock. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -23,7 +24,7 @@ static struct http_limits *limits(struct http_fixture *fixture)
     return &fixture->server.http->options.limits;
 }
 
-/* One request on a connection of its own, and how its answer begins. */
+/* Sends one request on a new connection. The response must have `status` and contain `text`. */
 static void expect(struct http_fixture *fixture, const char *what, int status, const char *text)
 {
     struct client client;
@@ -60,15 +61,15 @@ static void reads_and_writes_are_limited_each_by_its_own_rate(void **state)
     limits(fixture)->enforced = true;
     expect(fixture, PUT_KEY, 200, "true");
     expect(fixture, PUT_KEY, 200, "true");
-    expect(fixture, PUT_KEY, 503, LATER); /* Nobody but this leader could do it. */
+    expect(fixture, PUT_KEY, 503, LATER); /* Only this server, the leader, can write. */
     expect(fixture, GET_KEY, 200, "LockIndex");
     expect(fixture, GET_KEY, 200, "LockIndex");
     expect(fixture, GET_KEY, 429, ELSEWHERE);
     expect(fixture, "DELETE /v1/kv/a", 503, LATER);
     fixture->replica.failure = REPLICA_ENOLEADER;
-    expect(fixture, PUT_KEY, 429, ELSEWHERE); /* Not the leader. */
+    expect(fixture, PUT_KEY, 429, ELSEWHERE); /* This server is not the leader now. */
     fixture->replica.failure = REPLICA_OK;
-    expect(fixture, GET_EVENTS, 200, "[]"); /* The agent's own. */
+    expect(fixture, GET_EVENTS, 200, "[]"); /* Agent-local endpoints are not limited. */
     expect(fixture, "GET /", 200, "Consul Agent");
 }
 
@@ -103,7 +104,7 @@ static void a_changed_limit_counts_at_once(void **state)
     limits(fixture)->requests.burst = 0;
     expect(fixture, GET_KEY, 429, "");
     limits(fixture)->requests.per_second = 1e9;
-    limits(fixture)->requests.burst = 2; /* Filled again within a few nanoseconds. */
+    limits(fixture)->requests.burst = 2; /* The bucket refills within a few nanoseconds. */
     expect(fixture, GET_KEY, 404, "");
     limits(fixture)->requests = (struct rate){0};
     for (int i = 0; i < 5; i++) {

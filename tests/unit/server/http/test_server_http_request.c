@@ -1,5 +1,6 @@
-/* From raw targets to paths and parameters, and JSON as Go writes it: tables of what Go's net/url,
- * net/http, strconv and encoding/json do with the same bytes. No sockets. */
+/* Tests the parsing of request targets into paths and parameters, and the JSON writer, without
+ * sockets. The tables list what Go's net/url, net/http, strconv and encoding/json produce for the
+ * same input. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -144,7 +145,7 @@ static void test_unsigned_numbers_fail_with_gos_words(void **state)
     }
 }
 
-/* A request around a target, as the connection makes it. */
+/* A request set up as a connection would do it, and the status from parsing its target. */
 struct parsed {
     struct http_conn conn;
     int status;
@@ -245,7 +246,7 @@ static void test_strings_are_escaped_as_go_escapes_them(void **state)
          "a\xc3",
          "\"\\ufffda\\ufffd\""},
         {"\xed\xa0\x80", "\"\\ufffd\\ufffd\\ufffd\""}, /* a surrogate */
-        {"\xc0\xaf", "\"\\ufffd\\ufffd\""},            /* overlong */
+        {"\xc0\xaf", "\"\\ufffd\\ufffd\""},            /* overlong encoding */
         {"\xf4\x90\x80\x80", "\"\\ufffd\\ufffd\\ufffd\\ufffd\""},
         {"\xf0\x9f\x90\x8e", "\"\xf0\x9f\x90\x8e\""},
     };
@@ -339,11 +340,12 @@ static void test_members_match_without_case_and_the_last_wins(void **state)
     json_decref(root);
 }
 
-/* As Go's base64.StdEncoding: a transaction's value is either read whole or refused. */
+/* As with Go's base64.StdEncoding, a value in a transaction is either decoded completely or
+ * rejected. */
 static void base64_is_read_as_by_go(void **state)
 {
     static const struct {
-        const char *text, *expected; /* NULL: refused */
+        const char *text, *expected; /* `expected` is NULL if the text is invalid */
     } cases[] = {
         {"", ""},          {"YQ==", "a"}, {"YWI=", "ab"}, {"YWJj", "abc"}, {"YWJjZA==", "abcd"},
         {"YW\nJj", "abc"}, {"YQ", NULL},  {"YQ=", NULL},  {"YQ===", NULL}, {"YQ==YQ==", NULL},

@@ -1,4 +1,5 @@
-/* The end of an orderly stop: whoever has not sent his request by then has lost his time. */
+/* Tests that a graceful shutdown closes the connections whose requests are still incomplete when
+ * the drain period ends. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -14,8 +15,8 @@ static void on_drained(void *context)
     *(bool *)context = true;
 }
 
-/* Symptom: a request whose rest came while the parts of the server were stopped one by one was
- * handed to parts that were gone, and the process crashed. */
+/* Regression test: if the rest of a request arrived while the server's components were shutting
+ * down, the request was passed to a freed component and the process crashed. */
 static void test_what_is_incomplete_at_the_end_is_closed(void **state)
 {
     static const char *const pieces[][2] = {

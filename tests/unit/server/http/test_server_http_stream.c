@@ -1,5 +1,6 @@
-/* Long listings, sent as they are read, and waiters that are woken together: whole and right, one
- * snapshot each, bounded in time, memory and snapshots whatever the clients do. */
+/* Tests long KV listings, which are sent while they are read, and blocking queries that wake
+ * together. Each response must be complete and come from one store snapshot. No client may consume
+ * unbounded time, memory or snapshots. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -11,10 +12,11 @@
 #include "tests/unit/support/http_client.h"
 
 enum {
-    LONG_COUNT = 3000, /* entries: more than one piece looks at */
+    LONG_COUNT = 3000, /* more entries than one chunk of a listing covers */
     LONG_VALUE_BYTES = 1024,
-    DELETED_COUNT = 20000, /* deletions: more than one piece looks at */
-    HUGE_COUNT = 140, /* encoded they are more than is copied for a client that does not read */
+    DELETED_COUNT = 20000, /* more deletions than one chunk of a listing covers */
+    /* The encoded values exceed what the server copies for a client that does not read. */
+    HUGE_COUNT = 140,
     HUGE_VALUE_BYTES = 512 * 1024,
 };
 
@@ -50,8 +52,8 @@ static void put_many(struct http_fixture *fixture, int count, size_t value_bytes
     free(value);
 }
 
-/* What the kernel takes for a client that does not read is bounded, whatever its settings are:
- * connections inherit it from the listener. */
+/* Shrinks the listener's send buffer, which connections inherit. A client that does not read then
+ * stalls early, whatever the kernel's settings are. */
 static int small_setup(void **state)
 {
     const int rc = setup(state);
@@ -63,7 +65,8 @@ static int small_setup(void **state)
     return rc;
 }
 
-/* Takes the chunks of the only answer together; false while its end has not come. */
+/* Joins the chunks of the client's only response in `out`. Returns false if the response is
+ * incomplete. */
 static bool dechunk(struct client *client, struct buffer *out)
 {
     const char *at = client->data == NULL ? NULL : strstr(client->data, "\r\n\r\n");
@@ -80,7 +83,7 @@ static bool dechunk(struct client *client, struct buffer *out)
         }
         if (size == 0) {
             assert_memory_equal(after, "\r\n\r\n", 4);
-            assert_int_equal(left, 4); /* Nothing follows. */
+            assert_int_equal(left, 4); /* No data follows the last chunk. */
             return true;
         }
         buffer_append(out, after + 2, size);
@@ -90,7 +93,7 @@ static bool dechunk(struct client *client, struct buffer *out)
     return false;
 }
 
-/* What came ends as an answer in chunks does. */
+/* Returns true if the received data ends with the terminator of a chunked response. */
 static bool has_end(const struct client *client)
 {
     static const char end[] = "0\r\n\r\n";
@@ -112,7 +115,7 @@ static void expect_chunks(struct http_fixture *fixture, struct client *client, s
     fail_msg("no whole answer, %zu bytes", client->size);
 }
 
-/* What came so far was looked at. */
+/* Discards the data received so far. */
 static void client_forget(struct client *client)
 {
     client->size = 0;
@@ -127,7 +130,7 @@ static uint64_t index_of(const struct client *client)
     return strtoull(at + strlen("X-Consul-Index: "), NULL, 10);
 }
 
-/* Every key once and in order, valid to its end. */
+/* Asserts that `text` is valid JSON that lists every key once and in order. */
 static void assert_long_listing(const char *text, int count)
 {
     json_error_t error;
@@ -163,7 +166,8 @@ static void a_long_listing_is_sent_in_chunks_and_whole(void **state)
     assert_int_equal(index_of(&client), fixture->replica.index);
     assert_int_equal(fixture->server.http->stream_snapshots, 0);
     client_forget(&client);
-    client_send(fixture, &client, "GET / HTTP/1.1\r\nHost: x\r\n\r\n"); /* It can go on. */
+    /* The connection is still usable. */
+    client_send(fixture, &client, "GET / HTTP/1.1\r\nHost: x\r\n\r\n");
     client_expect(fixture, &client, "Consul Agent", 1);
     client_close(&client);
     buffer_deinit(&body);
@@ -233,7 +237,7 @@ static void pieces_that_fold_into_the_name_before_do_not_end_the_listing(void **
 
     memset(key, 'k', sizeof(key));
     fake_begin(&fixture->replica);
-    for (int i = 0; i < NAMES; i++) { /* Enough to be sent in chunks. */
+    for (int i = 0; i < NAMES; i++) { /* enough names for a chunked response */
         (void)snprintf(key + NAME_BYTES - 8, 9, "%08d", i);
         put(fixture, key, "");
     }
@@ -309,7 +313,7 @@ static void a_blocking_listing_sleeps_and_sees_what_changes_while_it_is_read(voi
     expect_chunks(fixture, &client, &body);
     assert_int_equal(index_of(&client), fixture->replica.index);
 
-    /* Again, and the change comes when the snapshot is taken already. */
+    /* Repeat the query, but change a key after the listing has taken its snapshot. */
     client_forget(&client);
     (void)snprintf(request, sizeof(request),
                    "GET /v1/kv/long/?recurse&index=%llu&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -326,8 +330,8 @@ static void a_blocking_listing_sleeps_and_sees_what_changes_while_it_is_read(voi
     buffer_deinit(&body);
 }
 
-/* Symptom: however many deletions below its prefix were remembered, a listing looked through all of
- * them in one turn of the loop. */
+/* Regression test: a listing scanned all tombstones under its prefix in a single loop iteration,
+ * however many there were. */
 static void many_deletions_are_looked_through_in_pieces(void **state)
 {
     static const struct {
@@ -366,7 +370,7 @@ static void many_deletions_are_looked_through_in_pieces(void **state)
         client_forget(&client);
     }
 
-    /* One that waits has not looked in vain. */
+    /* A blocking query parks after it has scanned the tombstones, and the next change wakes it. */
     (void)snprintf(request, sizeof(request),
                    "GET /v1/kv/long/?recurse&index=%llu&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n",
                    (unsigned long long)deleted);
@@ -393,8 +397,8 @@ static void on_no_tick(uv_timer_t *timer)
     (void)timer;
 }
 
-/* Before the first listing: who stalls for long gives its snapshot up when the test says so, not
- * when a slow machine has taken so long. */
+/* Disables the stall timer, so that a stalled listing releases its snapshot only when the test says
+ * so, even on a slow machine. Call this before the first listing. */
 static void stop_ticks(struct http_fixture *fixture)
 {
     (void)uv_timer_start(&fixture->server.http->stream_timer, on_no_tick, 3600 * 1000, 0);
@@ -407,7 +411,8 @@ static struct http_conn *run_until_stalled(struct http_fixture *fixture)
 
         loop_turn(fixture);
         if (conn != NULL && conn->state == HTTP_CONN_WRITE) {
-            http_conn_set_deadline(conn, 3600 * 1000); /* No slow machine comes to its end. */
+            /* Keep the deadline from expiring on a slow machine. */
+            http_conn_set_deadline(conn, 3600 * 1000);
             return conn;
         }
     }
@@ -499,14 +504,14 @@ static void listings_queue_for_snapshots_and_all_are_answered(void **state)
         client_send(fixture, &clients[i], ask_list);
     }
     turn_until(fixture, fixture->server.http->stream_snapshots == HTTP_STREAMS_MAX);
-    /* No slow machine comes to its end. */
+    /* Keep the deadlines from expiring on a slow machine. */
     for (struct http_conn *conn = fixture->server.http->conns; conn != NULL; conn = conn->next) {
         http_conn_set_deadline(conn, 3600 * 1000);
     }
     turns(fixture, 50);
     assert_int_equal(fixture->server.http->stream_snapshots, HTTP_STREAMS_MAX);
     for (size_t i = 0; i < CLIENTS; i++) {
-        /* Nobody is left waiting until its time-out, however slow the machine is. */
+        /* Read from all remaining clients, so that none of them times out on a slow machine. */
         turn_until(fixture, (read_from(clients, i, CLIENTS), has_end(&clients[i])));
         expect_chunks(fixture, &clients[i], &body);
         assert_long_listing(body.data, LONG_COUNT);
@@ -529,7 +534,8 @@ static void who_does_not_read_gives_its_snapshot_to_who_wants_one(void **state)
     client_send(fixture, &client, ask_list);
     struct http_stream *stream = run_until_stalled(fixture)->private.stream;
     assert_non_null(stream);
-    http->stream_snapshots += HTTP_STREAMS_MAX - 1; /* Those of others. */
+    /* Pretend that other listings hold the remaining snapshots. */
+    http->stream_snapshots += HTTP_STREAMS_MAX - 1;
     client_open(fixture, &other);
     client_send(fixture, &other, ask_list);
     turn_until(fixture, !TAILQ_EMPTY(&http->streams_queued));
@@ -561,7 +567,7 @@ static void run_until_queued(struct http_fixture *fixture, size_t count)
     turn_until(fixture, queued(fixture) == count);
 }
 
-/* Asks, and takes no more than the kernel does for it. */
+/* Requests the listing from the address `from` and does not read the response. */
 static void ask_and_stop(struct http_fixture *fixture, struct client *client, const char *from)
 {
     client_open_from(fixture, client, from);
@@ -569,8 +575,8 @@ static void ask_and_stop(struct http_fixture *fixture, struct client *client, co
     client_send(fixture, client, ask_list);
 }
 
-/* Symptom: a thousand slow readers of one client kept all others waiting for a minute. Rule: the
- * next snapshot goes to the address that has fewest. */
+/* Regression test: a thousand slow readers from one client kept all other clients waiting for a
+ * minute. The next free snapshot must go to the address that holds the fewest. */
 static void a_client_with_many_listings_keeps_no_other_waiting(void **state)
 {
     enum { SLOW = 6, HOLDERS = 2, OTHERS = HTTP_STREAMS_MAX - HOLDERS };
@@ -593,7 +599,7 @@ static void a_client_with_many_listings_keeps_no_other_waiting(void **state)
     }
     ask_and_stop(fixture, &other, "127.0.0.3");
     run_until_queued(fixture, SLOW - HOLDERS + 1);
-    const struct http_conn *conn = http->conns; /* The last one. */
+    const struct http_conn *conn = http->conns; /* the newest connection, that of `other` */
     assert_int_equal(conn->client->stream_snapshots, 0);
     client_close(&slow[0]);
     run_until_queued(fixture, SLOW - HOLDERS);
@@ -608,8 +614,8 @@ static void a_client_with_many_listings_keeps_no_other_waiting(void **state)
     buffer_deinit(&body);
 }
 
-/* Symptom: when all that may be copied was, whoever was copied for next was closed, and who had
- * most of it was not. */
+/* Regression test: when the memory for copied listings was exhausted, the server closed the next
+ * client that needed a copy instead of the client that held the most. */
 static void who_has_most_copied_pays_when_it_is_too_much(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -628,7 +634,8 @@ static void who_has_most_copied_pays_when_it_is_too_much(void **state)
     http->stream_copied_bytes += others;
     stream->copies = true;
     http_turn_start(http);
-    turn_until(fixture, http->conn_count == 1); /* It is not read from, or it might have it all. */
+    /* Do not read from the hoarder yet, or it might receive its whole listing. */
+    turn_until(fixture, http->conn_count == 1);
     client_expect_close(fixture, &hoarder);
     expect_chunks(fixture, &client, &body);
     assert_long_listing(body.data, LONG_COUNT * 4);
@@ -638,8 +645,8 @@ static void who_has_most_copied_pays_when_it_is_too_much(void **state)
     buffer_deinit(&body);
 }
 
-/* What they cost is bounded in one turn; who has closed its sending side is answered all the same.
- */
+/* The work on listings is bounded per loop iteration. A deferred request gets its response even if
+ * the client has closed its sending side. */
 static void listings_asked_for_at_once_are_begun_over_several_turns(void **state)
 {
     enum { CLIENTS = 96 };
@@ -655,7 +662,8 @@ static void listings_asked_for_at_once_are_begun_over_several_turns(void **state
         assert_int_equal(write(clients[i].fd, ask_list, strlen(ask_list)), strlen(ask_list));
         assert_int_equal(shutdown(clients[i].fd, SHUT_WR), 0);
     }
-    turn_until(fixture, !TAILQ_EMPTY(&fixture->server.http->woken)); /* Some are put off. */
+    /* Some listings are deferred. */
+    turn_until(fixture, !TAILQ_EMPTY(&fixture->server.http->woken));
     for (size_t i = 0; i < CLIENTS; i++) {
         client_expect(fixture, &clients[i], "HTTP/1.1 200 OK", 1);
         client_close(&clients[i]);
@@ -679,10 +687,10 @@ static void a_server_may_stop_amid_listings(void **state)
     for (size_t i = 0; i < 2; i++) {
         client_close(&clients[i]);
     }
-    /* teardown asserts that nothing is left. */
+    /* teardown() asserts that nothing has leaked. */
 }
 
-/* --- waking --- */
+/* --- waking blocking queries --- */
 
 enum { HERD = 150 };
 
@@ -707,14 +715,14 @@ static void a_change_wakes_those_concerned_and_each_gets_the_answer_it_asked_for
         const size_t kind = i % (sizeof(kinds) / sizeof(kinds[0]));
 
         client_open(fixture, &clients[i]);
-        /* Different indexes and the same answer. */
+        /* Queries with different indexes must get the same response. */
         (void)snprintf(request, sizeof(request), kinds[kind].request,
                        (unsigned long long)fixture->replica.index + (i > HERD / 2 ? 1 : 0));
         client_send(fixture, &clients[i], request);
     }
     turn_until(fixture, watch_table_count(fixture->server.watches) == HERD);
     put(fixture, "unconcerned", "1");
-    put(fixture, "herd", "1"); /* The same value: no change, nobody wakes. */
+    put(fixture, "herd", "1"); /* Writing the same value is not a change and wakes no query. */
     put(fixture, "herd", "changed");
     for (size_t i = 0; i < HERD; i++) {
         const size_t kind = i % (sizeof(kinds) / sizeof(kinds[0]));
@@ -748,7 +756,7 @@ static void a_waiter_may_go_between_its_change_and_its_turn(void **state)
     turn_until(fixture, watch_table_count(fixture->server.watches) == 2);
     put(fixture, "key", "2");
     assert_int_equal(fixture->server.http->conns->private.phase, HTTP_PHASE_WOKEN);
-    http_conn_close(fixture->server.http->conns); /* The second one. */
+    http_conn_close(fixture->server.http->conns); /* This is the second client's connection. */
     client_expect(fixture, &clients[0], "\"Value\":\"Mg==\"", 1);
     client_expect_close(fixture, &clients[1]);
     assert_int_equal(clients[1].size, 0);
@@ -782,7 +790,7 @@ static void a_large_value_is_encoded_once_for_all_its_waiters(void **state)
     free(value);
 }
 
-/* --- places --- */
+/* --- slots for snapshot restores --- */
 
 static void open_restore(struct http_fixture *fixture, struct client *client, unsigned archives)
 {
@@ -808,11 +816,13 @@ static void who_sends_a_snapshot_too_slowly_makes_room_when_others_want_it(void 
     assert_int_equal(count_text(&other, "HTTP/1.1 503 "), 1);
     assert_int_equal(count_text(&other, "Retry-After: "), 1);
 
-    conn->slot_ms -= HTTP_SLOT_GRACE_MS; /* It has had it for so long, and sent three bytes. */
+    /* Pretend that the slow client has sent only three bytes in its whole grace period. */
+    conn->slot_ms -= HTTP_SLOT_GRACE_MS;
     client_open(fixture, &late);
     client_send(fixture, &late,
                 "PUT /v1/snapshot HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nall");
-    client_expect(fixture, &late, "HTTP/1.1 404 ", 1); /* What the fixture's handler says. */
+    /* The fixture's handler always responds with 404. */
+    client_expect(fixture, &late, "HTTP/1.1 404 ", 1);
     client_expect_close(fixture, &slow);
     assert_int_equal(slow.size, 0);
     assert_int_equal(fixture->server.http->archives, 1);

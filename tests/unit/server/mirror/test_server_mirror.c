@@ -1,5 +1,5 @@
-/* What a client agent's DNS remembers, as stories: what clients want, what servers answer, and what
- * the mirror does and knows then. */
+/* Tests the DNS mirror of a client agent. Most tests are scripts (see tell()) that list client
+ * queries and server responses, together with the mirror's expected actions and contents. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -26,7 +26,7 @@ static struct world {
     struct mirror *mirror;
     uint64_t now_ms;
     struct buffer out;
-    bool offline; /* nothing can be asked */
+    bool offline; /* every attempt to start a fetch fails */
     struct {
         bool used;
         char entry[300];
@@ -50,7 +50,7 @@ static void say(const char *format, ...)
     buffer_printf(&world.out, "> %s\n", line);
 }
 
-/* --- the mirror's owner --- */
+/* --- mirror callbacks --- */
 
 static void entry_text(char out[300], enum dns_mirror_kind kind, struct slice name)
 {
@@ -123,7 +123,7 @@ static void start(void)
     }
 }
 
-/* --- answers --- */
+/* --- server responses --- */
 
 static void add_check(struct buffer *checks, struct catalog_registration *registration,
                       const char *status, bool of_node)
@@ -144,9 +144,8 @@ static void add_check(struct buffer *checks, struct catalog_registration *regist
     buffer_deinit(&record);
 }
 
-/* "n1@10.0.0.1/web#id!critical~warning%10.0.0.2": node, its address, service, its id, a check's
- * status, that of a check of the node, the service's own address. All but the node may be left out.
- */
+/* Appends one record to a response. `text` has this form, in which only the node is required:
+ *   node@node-address/service#service-id!check-status~node-check-status%service-address */
 static void add_record(struct buffer *answer, const char *text)
 {
     static const char marks[] = "@/#!~%";
@@ -167,7 +166,8 @@ static void add_record(struct buffer *answer, const char *text)
     }
     registration.node.name = slice_from_text(parts[0]);
     registration.node.address = slice_from_text(parts[1]);
-    registration.node.id = SLICE_LITERAL("11111111-2222-3333-4444-555555555555"); /* all the same */
+    /* All nodes share this ID. */
+    registration.node.id = SLICE_LITERAL("11111111-2222-3333-4444-555555555555");
     registration.service.name = slice_from_text(parts[2]);
     registration.service.id = slice_from_text(parts[3][0] != '\0' ? parts[3] : parts[2]);
     registration.service.address = slice_from_text(parts[6]);
@@ -206,7 +206,7 @@ static void answer(const char *entry, uint64_t index, char **records, size_t cou
     fail_msg("nobody asks for %s", entry);
 }
 
-/* --- what DNS sees --- */
+/* --- the mirror's contents as DNS sees them --- */
 
 static const char *worst_of(struct store_txn *txn, const struct catalog_service *service)
 {
@@ -269,7 +269,7 @@ static void count_nodes(void)
     store_read_end(&txn);
 }
 
-/* --- stories --- */
+/* --- script interpreter --- */
 
 static void note_asked(const char *entry)
 {
@@ -283,7 +283,7 @@ static void note_asked(const char *entry)
     world.asked[place].second = (uint32_t)(world.now_ms / 1000);
 }
 
-/* Lets time pass, and the mirror do what is due meanwhile. */
+/* Advances the clock and lets the mirror do the work that becomes due. */
 static void elapse(uint64_t ms)
 {
     const uint64_t end_ms = world.now_ms + ms;
@@ -309,7 +309,7 @@ static void run_command(char **words, size_t count)
     }
     if (strcmp(words[0], "want") == 0) {
         mirror_want(world.mirror, world.now_ms, kind, slice_from_text(words[2]));
-    } else if (strcmp(words[0], "dns") == 0) { /* a question that needs no wait */
+    } else if (strcmp(words[0], "dns") == 0) { /* a DNS query served directly from the mirror */
         note_asked(entry);
     } else if (strcmp(words[0], "answer") == 0) {
         answer(entry, strtoull(words[3], NULL, 10), words + 4, count - 4);
@@ -343,7 +343,8 @@ static void run_command(char **words, size_t count)
     }
 }
 
-/* Runs a story: the lines that begin with ">" are what must come out, in their places. */
+/* Runs a script. Lines that start with ">" are the expected output, and all other lines are
+ * commands for run_command(). */
 static void tell(const char *story)
 {
     buffer_clear(&world.out);
@@ -388,7 +389,7 @@ static int teardown(void **state)
     return 0;
 }
 
-/* --- */
+/* --- scripted tests --- */
 
 static void what_is_wanted_is_followed(void **state)
 {
@@ -426,8 +427,8 @@ static void what_is_wanted_is_followed(void **state)
          "> service other: unknown\n");
 }
 
-/* Two services on one node come in different answers: what is known last of the node itself holds,
- * be it that a check of it has gone, and whichever comes last. */
+/* Two services on the same node arrive in separate responses. The node's own data, including the
+ * removal of a check, comes from the response with the highest index, whichever arrives last. */
 static void a_shared_node_is_as_the_newest_answer_says(void **state)
 {
     (void)state;
@@ -438,7 +439,7 @@ static void a_shared_node_is_as_the_newest_answer_says(void **state)
          "answer service web 20 n1@1.1.1.1/web~critical\n"
          "> news\n"
          "> ask service web index=20\n"
-         "answer service db 10 n1@9.9.9.9/db\n" /* older: from before the check failed */
+         "answer service db 10 n1@9.9.9.9/db\n" /* predates the check's failure */
          "> news\n"
          "> ask service db index=10\n"
          "show service db\n"
@@ -459,8 +460,8 @@ static void a_shared_node_is_as_the_newest_answer_says(void **state)
          "> 0 nodes\n");
 }
 
-/* An instance whose id is given to another service must not go when the old service's answers come
- * late. */
+/* If an instance ID is reused for another service, late responses for the old service must not
+ * remove the instance. */
 static void an_instance_may_change_its_service(void **state)
 {
     (void)state;
@@ -482,8 +483,8 @@ static void an_instance_may_change_its_service(void **state)
          "> service old:\n");
 }
 
-/* Without a leader any server may tell what there is, but none that there is nothing: it may have
- * just begun to read its log. */
+/* Without a leader, the mirror accepts instances from any server. It accepts an empty result only
+ * from the leader, because another server may have only just begun to replay its log. */
 static void nobody_is_said_by_the_leader_alone(void **state)
 {
     (void)state;
@@ -500,7 +501,7 @@ static void nobody_is_said_by_the_leader_alone(void **state)
          "> ask service web of any server\n"
          "answer service web 10 n1@1.1.1.1/web\n"
          "> news\n"
-         "> ask service web\n" /* what the leader says replaces it */
+         "> ask service web\n" /* The leader's response will replace it. */
          "show service web\n"
          "> service web: n1@1.1.1.1\n"
          "age\n"
@@ -513,7 +514,8 @@ static void nobody_is_said_by_the_leader_alone(void **state)
          "> age 0 s\n");
 }
 
-/* The last answer stays, for hours if need be, and its age is told. */
+/* Without servers, the mirror retains the last response, for hours if necessary, and reports its
+ * age. */
 static void without_servers_all_stays(void **state)
 {
     (void)state;
@@ -539,7 +541,7 @@ static void without_servers_all_stays(void **state)
          "> age not known\n"
          "online\n"
          "elapse 8\n"
-         "> ask service web\n" /* at once: it may have changed meanwhile */
+         "> ask service web\n" /* no index, as the data may have changed */
          "answer service web 10 n1@1.1.1.1/web\n"
          "> ask service web index=10\n"
          "age\n"
@@ -567,7 +569,8 @@ static void what_nobody_asks_for_is_dropped(void **state)
          "> 0 nodes\n");
 }
 
-/* A node's index moves with every node's. */
+/* A node query's index advances whenever any node changes. Responses without a real change must not
+ * count against the limit on how often an entry is updated. */
 static void what_is_no_news_costs_no_patience(void **state)
 {
     char line[64];
@@ -581,14 +584,15 @@ static void what_is_no_news_costs_no_patience(void **state)
     for (int i = 0; i < 100; i++) {
         (void)snprintf(line, sizeof(line), "answer node n1 %d n1@1.1.1.1\n", 11 + i);
         tell(line);
-        elapse(10); /* It asks again. */
+        elapse(10); /* The mirror sends its next query. */
     }
-    /* So the next change is not one too many. */
+    /* A real change is therefore followed by the next query without delay. */
     tell("answer node n1 200 n1@1.1.1.2\n"
          "> ask node n1 index=200\n");
 }
 
-/* A cluster that was made anew counts from the start: its word holds all the same. */
+/* A cluster that was rebuilt starts its indexes from the beginning. The mirror must accept its
+ * responses despite the lower index. */
 static void another_cluster_is_believed(void **state)
 {
     (void)state;
@@ -621,7 +625,8 @@ static void an_answer_that_is_none_changes_nothing(void **state)
          "> service web: n1@1.1.1.1\n");
 }
 
-/* With allow_stale false, or beyond max_stale, the leader is asked for what clients ask for. */
+/* If allow_stale is false or max_stale is exceeded, the mirror asks the leader to confirm the
+ * entries that clients have queried recently. */
 static void the_leader_confirms_what_is_asked_for(void **state)
 {
     (void)state;
@@ -651,8 +656,8 @@ static void the_leader_confirms_what_is_asked_for(void **state)
          "> not confirmed\n");
 }
 
-/* Names of addresses come all together, so that strangers' cost nothing. A node stands before a
- * service. */
+/* The names for all addresses are fetched in one request, so a lookup of an unknown address costs
+ * nothing extra. If a node and a service share an address, the node wins. */
 static void addresses_have_names(void **state)
 {
     (void)state;
@@ -679,7 +684,7 @@ static void addresses_have_names(void **state)
         "> 0 nodes\n");
 }
 
-/* "1111" is what a node's id begins with. */
+/* "1111" is a prefix of the node's ID. */
 static void a_node_stands_for_its_id(void **state)
 {
     (void)state;
@@ -698,7 +703,8 @@ static void a_node_stands_for_its_id(void **state)
          "> 1 nodes\n");
 }
 
-/* Random names are asked for, but they take no place from one that exists, and each other's. */
+/* The mirror fetches random names that do not exist, but they evict only each other and never a
+ * name that exists. */
 static void invented_names_have_little_room(void **state)
 {
     char name[32], entry[64];
@@ -728,7 +734,7 @@ static void invented_names_have_little_room(void **state)
          "> service random1: unknown\n"
          "show service random999\n"
          "> service random999:\n");
-    /* While none of them is answered no more are asked for. */
+    /* The number of pending fetches is also bounded if none of them gets a response. */
     for (unsigned i = 0; i < 1000; i++) {
         (void)snprintf(name, sizeof(name), "silent%u", i);
         mirror_want(world.mirror, world.now_ms, DNS_MIRROR_SERVICE, slice_from_text(name));
@@ -741,11 +747,11 @@ static void invented_names_have_little_room(void **state)
     assert_in_range(known, 2, 1 + MIRROR_ABSENT_MAX);
 }
 
-/* --- against the catalog itself --- */
+/* --- random comparison with a real catalog --- */
 
 enum {
     RANDOM_STORIES = 40,
-    RANDOM_STORY_OLD = 137 /* failed once */,
+    RANDOM_STORY_OLD = 137 /* a seed that once failed */,
     RANDOM_STEPS = 300,
     RANDOM_ENTRIES = 6
 };
@@ -763,7 +769,7 @@ static unsigned random_below(uint64_t *seed, unsigned bound)
     return (unsigned)(*seed >> 33) % bound;
 }
 
-/* A change of three nodes with services and checks whose ids they share. */
+/* Makes a random change to a catalog of three nodes, which use the same service and check IDs. */
 static void change_catalog(struct store *store, uint64_t index, uint64_t *seed)
 {
     static const char *const ids[] = {"a", "b", "c"};
@@ -836,7 +842,7 @@ static void put_registration(struct buffer *out, struct store_txn *txn,
     buffer_deinit(&record);
 }
 
-/* What a server answers now. Returns the index. */
+/* Writes the response that a server would now send for `entry`, and returns its index. */
 static uint64_t read_answer(struct store *store, unsigned entry, struct buffer *out)
 {
     const struct slice name = slice_from_text(random_names[entry]);
@@ -869,7 +875,7 @@ static uint64_t read_answer(struct store *store, unsigned entry, struct buffer *
     return index;
 }
 
-/* What DNS would look at. */
+/* Prints the parts of a catalog or mirror that DNS uses. */
 static void print_catalog(struct store *store, bool mirror, struct buffer *out)
 {
     struct store_txn txn;
@@ -904,14 +910,14 @@ static void print_catalog(struct store *store, bool mirror, struct buffer *out)
     store_read_end(&txn);
 }
 
-/* Changes come while answers are on their way and overtake each other. When all have come the
- * mirror says what the catalog does. */
+/* The catalog changes while responses are in flight, and the responses arrive out of order. Once
+ * all have arrived, the mirror must match the catalog. */
 static void in_the_end_the_mirror_is_as_the_catalog(void **state)
 {
     (void)state;
     for (uint64_t story = 0; story <= RANDOM_STORIES; story++) {
         struct buffer bodies[RANDOM_ENTRIES] = {{0}}, expected = {0}, found = {0};
-        uint64_t indexes[RANDOM_ENTRIES] = {0}; /* of the bodies that are on their way */
+        uint64_t indexes[RANDOM_ENTRIES] = {0}; /* indexes of the responses in flight, or 0 */
         uint64_t seen[RANDOM_ENTRIES] = {0};
         uint64_t seed = story == 0 ? RANDOM_STORY_OLD : story;
         struct store *store;
@@ -942,7 +948,7 @@ static void in_the_end_the_mirror_is_as_the_catalog(void **state)
                     moved = moved || indexes[i] != 0;
                     continue;
                 }
-                elapse(1000); /* for the next question, however often it changes */
+                elapse(1000); /* Wait out any delay before the mirror's next query. */
                 for (unsigned place = 0; place < RANDOM_ENTRIES; place++) {
                     char entry[300];
 

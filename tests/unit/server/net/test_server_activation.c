@@ -1,5 +1,5 @@
-/* Sockets from the service manager: each listener gets the one that was opened for it, by its
- * address or by its name; programs of checks get none. */
+/* Tests socket activation. Each listener gets the socket that the service manager opened for it,
+ * matched by address or by name. Check scripts inherit none of the sockets. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -31,8 +31,8 @@ static struct sockaddr_in address_of(int fd)
     return address;
 }
 
-/* Opens a socket at a free port of 127.0.0.1 and makes it descriptor number `fd`, as it is after
- * an exec. */
+/* Opens a socket on a free port of 127.0.0.1 as descriptor `fd`, as if it had been inherited across
+ * exec. */
 static void open_at(int fd, int type, bool listens)
 {
     const struct sockaddr_in any = {.sin_family = AF_INET,
@@ -53,7 +53,7 @@ static int take(const char *name, int type, const struct sockaddr_in *address)
     return activation_take(name, type, (const struct sockaddr *)address);
 }
 
-/* Whether `fd` is a copy of what is bound to this address, and will not be inherited. */
+/* Asserts that `fd` is bound to the port of `address` and is close-on-exec, then closes it. */
 static void assert_takes(int fd, const struct sockaddr_in *address)
 {
     assert_true(fd >= FIRST_FD);
@@ -71,14 +71,15 @@ static void listeners_get_their_sockets(void **state)
     (void)state;
     open_at(FIRST_FD, SOCK_STREAM, true);
     open_at(FIRST_FD + 1, SOCK_DGRAM, false);
-    open_at(FIRST_FD + 2, SOCK_STREAM, false); /* Listens to nobody: of no use. */
+    /* This socket is not listening, so it is unusable. */
+    open_at(FIRST_FD + 2, SOCK_STREAM, false);
     http = address_of(FIRST_FD);
     dns = address_of(FIRST_FD + 1);
     (void)snprintf(pid, sizeof(pid), "%ld", (long)getpid());
     assert_int_equal(setenv("LISTEN_FDS", "3", 1), 0);
     assert_int_equal(setenv("LISTEN_FDNAMES", "proconsul.socket:dns:http", 1), 0);
 
-    /* Meant for another process. */
+    /* Sockets meant for another process are ignored. */
     assert_int_equal(setenv("LISTEN_PID", "1", 1), 0);
     assert_int_equal(activation_begin(&err), 0);
     assert_int_equal(take("http", SOCK_STREAM, &http), -1);
@@ -96,12 +97,13 @@ static void listeners_get_their_sockets(void **state)
         assert_int_equal(fcntl(fd, F_GETFD), FD_CLOEXEC);
     }
 
-    /* By address, whatever its name is; again and again, for each thread one. */
+    /* A socket matches by address, whatever its name. It can be taken repeatedly, once for each
+     * thread. */
     assert_takes(take("http", SOCK_STREAM, &http), &http);
     assert_takes(take("http", SOCK_STREAM, &http), &http);
     assert_int_equal(take("http", SOCK_DGRAM, &http), -1);
     assert_int_equal(take("http", SOCK_STREAM, &other), -1);
-    /* By name, whatever its address is, for one address only. */
+    /* A socket also matches by name, whatever its address, but only for one requested address. */
     assert_int_equal(take("dns", SOCK_STREAM, &other), -1);
     assert_takes(take("dns", SOCK_DGRAM, &other), &dns);
     assert_takes(take("dns", SOCK_DGRAM, &other), &dns);

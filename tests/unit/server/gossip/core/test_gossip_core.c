@@ -1,5 +1,6 @@
-/* One member, played with by hand: what it says when it hears something. Each row or story is a
- * rule of memberlist or Serf, or a place where Consul is better than that. */
+/* Tests the gossip state machine by feeding messages to one member and checking what it sends and
+ * reports. Each case covers a rule of memberlist or Serf, or an improvement that Consul makes on
+ * them. */
 
 #include <math.h>
 #include <setjmp.h>
@@ -13,14 +14,15 @@
 
 #define START_US ((uint64_t)1000 * SECOND)
 
-/* A member named "me" whose world is the test. What it sends and tells is written down as text. */
+/* A member named "me" that communicates only with the test. The messages it sends and the events it
+ * reports are recorded as text in `said`. */
 struct story {
     struct gossip *core;
     uint64_t now_us;
     struct buffer said;
-    struct buffer called; /* the last request over a connection */
-    uint32_t ping_number; /* the last ping's */
-    uint32_t query_id;    /* the last response's */
+    struct buffer called; /* last request sent over TCP */
+    uint32_t ping_number; /* sequence number of the last ping sent */
+    uint32_t query_id;    /* query ID of the last response sent */
 };
 
 static const char *const type_names[] = {
@@ -126,7 +128,7 @@ static void story_deinit(struct story *story)
     buffer_deinit(&story->called);
 }
 
-/* Compares what was said since the last time. */
+/* Asserts that the text recorded since the last call equals `said`. */
 static void expect(struct story *story, const char *said)
 {
     buffer_append_char(&story->said, '\0');
@@ -152,7 +154,8 @@ static void hear(struct story *story, enum message_type type, const struct messa
     buffer_deinit(&packet);
 }
 
-/* `dc` and `id` are the tags that count. */
+/* Delivers an alive message. It has only the tags `dc` and `id`, which are the ones that gossip
+ * checks. */
 static void hear_alive(struct story *story, const char *name, uint8_t last, uint32_t incarnation,
                        const char *dc, const char *id)
 {
@@ -176,7 +179,7 @@ static void hear_alive(struct story *story, const char *name, uint8_t last, uint
     buffer_deinit(&meta);
 }
 
-/* A ping from a member. The answer to a member has news in it. */
+/* Delivers a ping from a member. The ack to a known member carries pending broadcasts. */
 static void hear_ping(struct story *story, const char *name, uint8_t last)
 {
     const struct gossip_address from = address(last);
@@ -198,7 +201,7 @@ static void hear_of(struct story *story, enum message_type type, const char *nam
                            .from = slice_from_text(from)});
 }
 
-/* Lets time pass; nobody answers. */
+/* Advances the clock without any other member responding. */
 static void elapse(struct story *story, uint64_t ms)
 {
     const uint64_t end_us = story->now_us + ms * MS;
@@ -274,9 +277,9 @@ static void test_a_member_refutes_what_is_said_of_it(void **state)
     story_deinit(&story);
 }
 
-/* Symptom: after many members had died, most of those that came heard of each other half a minute
- * later: a piece of news is sent some times only, and all went to the dead, who are asked again and
- * again whether they live. */
+/* Regression test: after many members had died, new members took half a minute to learn of each
+ * other. Each broadcast is sent a limited number of times, and all of those were spent on the
+ * probes of dead members. */
 static void test_news_is_for_the_living(void **state)
 {
     struct story story;
@@ -302,7 +305,8 @@ static void test_news_is_for_the_living(void **state)
     story_deinit(&story);
 }
 
-/* 1.8.7 lets the returning member find out by itself, in its next push/pull. */
+/* The ack tells the returning member that it is considered down, so that it can refute this at
+ * once. In Consul 1.8.7 the member finds out only at its next push/pull. */
 static void test_a_ping_of_the_dead_is_answered_with_what_is_said(void **state)
 {
     struct story story;
@@ -320,7 +324,7 @@ static void test_a_ping_of_the_dead_is_answered_with_what_is_said(void **state)
     story_deinit(&story);
 }
 
-/* Without keys anybody can send a packet. A single one must do no harm that lasts. */
+/* Without encryption anyone can send a packet, so a single packet must not do lasting harm. */
 static void test_one_forged_packet_does_no_lasting_harm(void **state)
 {
     struct story story;
@@ -328,7 +332,8 @@ static void test_one_forged_packet_does_no_lasting_harm(void **state)
     (void)state;
     story_init(&story);
     hear_alive(&story, "a", 2, 1, "dc1", "id-a");
-    /* Beyond the highest incarnation it could refute nothing more; and so with clocks. */
+    /* A member pushed to the highest incarnation could never refute anything again, so such jumps
+     * are ignored. The same applies to Lamport clocks. */
     hear_of(&story, MESSAGE_DEAD, "me", UINT32_MAX - 1, "a");
     assert_int_equal(member(&story, "me")->incarnation, 1);
     hear_of(&story, MESSAGE_DEAD, "me", INT32_MAX, "a");
@@ -340,10 +345,10 @@ static void test_one_forged_packet_does_no_lasting_harm(void **state)
     hear(&story, MESSAGE_EVENT,
          &(struct message){.name = SLICE_LITERAL("x"), .ltime = UINT64_MAX / 2});
     assert_int_equal(story.core->event_clock, 2);
-    /* It might forge lines of the log. */
+    /* A name with a newline is rejected, because it could forge log lines. */
     hear_alive(&story, "b\nc", 3, 1, "dc1", "id-b");
     assert_int_equal(gossip_count(story.core), 2);
-    /* Whoever is not known gets no more than he sent: his address may be another's. */
+    /* An unknown sender gets no more bytes than it sent, because its address may be spoofed. */
     forget(&story);
     hear_ping(&story, "a", 9);
     expect(&story, ">9 ack\n");
@@ -369,7 +374,7 @@ static void test_new_members_come_at_a_bounded_rate(void **state)
     story_deinit(&story);
 }
 
-/* Each of them once a minute, however often they speak. */
+/* Each rejected member is reported at most once a minute, however often it sends. */
 static void test_refused_newcomers_are_told_of_once(void **state)
 {
     struct story story;
@@ -427,7 +432,7 @@ static void test_a_silent_member_is_suspected_then_dead(void **state)
     for (int i = 0; i < 200 && a->state == STATE_ALIVE; i++) {
         elapse(&story, 10);
     }
-    assert_int_equal(a->state, STATE_SUSPECT); /* The first probe has failed, within 2 s. */
+    assert_int_equal(a->state, STATE_SUSPECT); /* The first probe has failed within 2 s. */
     elapse(&story, 3980);
     assert_int_equal(member(&story, "a")->status, GOSSIP_ALIVE);
     elapse(&story, 20);
@@ -435,8 +440,8 @@ static void test_a_silent_member_is_suspected_then_dead(void **state)
     story_deinit(&story);
 }
 
-/* Consul 1.8.7, after 40 s of standing still, called a healthy member dead until it had read what
- * came meanwhile. */
+/* After a 40 s stall, Consul 1.8.7 declared a healthy member dead until it had read the packets
+ * that arrived during the stall. */
 static void test_who_stood_still_reports_nobody(void **state)
 {
     struct story story;
@@ -451,7 +456,7 @@ static void test_who_stood_still_reports_nobody(void **state)
     gossip_tick(story.core, story.now_us);
     assert_int_equal(member(&story, "a")->status, GOSSIP_ALIVE);
     assert_int_equal(gossip_member_find(story.core, SLICE_LITERAL("b"))->state, STATE_ALIVE);
-    hear_alive(&story, "a", 2, 2, "dc1", "id-a"); /* This had waited. */
+    hear_alive(&story, "a", 2, 2, "dc1", "id-a"); /* This message arrived during the stall. */
     assert_int_equal(gossip_member_find(story.core, SLICE_LITERAL("a"))->state, STATE_ALIVE);
     hear_of(&story, MESSAGE_SUSPECT, "b", 1, "a");
     elapse(&story, 4100);
@@ -459,7 +464,7 @@ static void test_who_stood_still_reports_nobody(void **state)
     story_deinit(&story);
 }
 
-/* Only datagrams are lost: a firewall, or a full queue. */
+/* A firewall or a full queue may drop UDP packets while TCP still works. */
 static void test_who_answers_over_tcp_is_alive(void **state)
 {
     struct story story;
@@ -487,8 +492,9 @@ static void test_who_answers_over_tcp_is_alive(void **state)
     story_deinit(&story);
 }
 
-/* One member with a bad link convinces all others of a death: a server needs its own view. It is
- * complete before the shortest suspicion ends, and changes with the first answer. */
+/* One member with a bad link can convince all others that a node is dead, so a server probes
+ * suspected members itself. Its result is ready before the shortest suspicion expires, and the
+ * first ack reverses it. */
 static void test_an_observer_asks_whoever_is_suspected(void **state)
 {
     struct story story;
@@ -501,7 +507,7 @@ static void test_an_observer_asks_whoever_is_suspected(void **state)
     forget(&story);
     hear_of(&story, MESSAGE_SUSPECT, "a", 1, "b");
     elapse(&story, 0);
-    static const char asked[] = ">2 suspect:a/1 ping:a"; /* and news */
+    static const char asked[] = ">2 suspect:a/1 ping:a"; /* Broadcasts may follow. */
     assert_memory_equal(story.said.data, asked, sizeof(asked) - 1);
     const struct message ack = {.seq_no = story.ping_number};
     elapse(&story, 2499);
@@ -515,7 +521,8 @@ static void test_an_observer_asks_whoever_is_suspected(void **state)
     hear(&story, MESSAGE_ACK, &ack);
     expect(&story, "observed a\n");
     assert_false(member(&story, "a")->silent);
-    assert_int_equal(member(&story, "a")->status, GOSSIP_FAILED); /* Others may not reach it. */
+    /* The gossip status stays failed, because other members may still be unable to reach it. */
+    assert_int_equal(member(&story, "a")->status, GOSSIP_FAILED);
     elapse(&story, 3000);
     assert_true(member(&story, "a")->silent);
     hear_alive(&story, "a", 2, 2, "dc1", "id-a");
@@ -523,7 +530,8 @@ static void test_an_observer_asks_whoever_is_suspected(void **state)
     story_deinit(&story);
 }
 
-/* Lifeguard: with n members, so many accusers besides the first, a death comes after so long. */
+/* Checks Lifeguard's suspicion timeout for a given number of members and of members that report the
+ * suspicion. */
 static void test_confirmed_suspicions_are_shorter(void **state)
 {
     static const struct {
@@ -550,7 +558,7 @@ static void test_confirmed_suspicions_are_shorter(void **state)
             char name[16];
             (void)snprintf(name, sizeof(name), "m%u", 2 + k);
             hear_of(&story, MESSAGE_SUSPECT, "m1", 1, name);
-            hear_of(&story, MESSAGE_SUSPECT, "m1", 1, name); /* Twice says no more. */
+            hear_of(&story, MESSAGE_SUSPECT, "m1", 1, name); /* A repeated report does not count. */
         }
         const struct suspicion *suspicion =
             &gossip_member_find(story.core, SLICE_LITERAL("m1"))->suspicion;
@@ -569,10 +577,10 @@ static void test_leaving_is_told_before_the_death(void **state)
     (void)state;
     story_init(&story);
     hear_alive(&story, "a", 2, 1, "dc1", "id-a");
-    elapse(&story, 900); /* the news of a's and our life is out */
+    elapse(&story, 900); /* Let the alive broadcasts for "a" and "me" go out. */
     forget(&story);
     gossip_leave(story.core, story.now_us);
-    /* A join that ends now, as one of retry_join may, does not take the goodbye back. */
+    /* A join that completes now, as one from retry_join might, does not cancel the leave. */
     struct buffer join = {0};
     gossip_join(story.core, &join);
     assert_true(gossip_answer(story.core, story.now_us, buffer_slice(&join), NULL));
@@ -629,15 +637,16 @@ static void test_a_member_denies_that_it_leaves(void **state)
     assert_int_equal(member(&story, "me")->status, GOSSIP_ALIVE);
     hear_ping(&story, "a", 2);
     expect(&story, "joined a\n>2 ack alive:me/1 alive:a/1 join:me\n");
-    /* Who heard this before the denial, which is as old, believes it, and must be told again. */
+    /* A member that received this leave intent before a refutation with the same Lamport time
+     * accepts the intent. The refutation must therefore be repeated with a later time. */
     const uint64_t denied = story.core->self->ltime;
     hear(&story, MESSAGE_LEAVE, &(struct message){.node = SLICE_LITERAL("me"), .ltime = denied});
     assert_true(story.core->self->ltime > denied);
     story_deinit(&story);
 }
 
-/* A host was cut off, and called all others dead: they are not, and it must not accuse them when it
- * is back. Its first packets ask whether anybody is there; the first answer ends it. */
+/* A node that was cut off marks all other members dead, and must not spread that false view when it
+ * reconnects. It sends only pings until the first ack shows that it is connected again. */
 static void test_who_was_cut_off_reports_nobody(void **state)
 {
     struct story story;
@@ -659,7 +668,8 @@ static void test_who_was_cut_off_reports_nobody(void **state)
     hear(&story, MESSAGE_ACK, &(struct message){.seq_no = story.ping_number});
     assert_int_equal(gossip_alive(story.core), 2);
     elapse(&story, 5);
-    assert_int_equal(story.called.data[0], MESSAGE_PUSH_PULL); /* to hear of the rest */
+    /* to learn about the other members */
+    assert_int_equal(story.called.data[0], MESSAGE_PUSH_PULL);
     story_deinit(&story);
 }
 
@@ -681,7 +691,8 @@ static void test_a_user_event_is_told_once(void **state)
     story_deinit(&story);
 }
 
-/* Each that is forgotten makes all as old as it count as seen: none is told twice. */
+/* When an event drops out of the list of recent events, all events of that age or older count as
+ * seen. No event is therefore delivered twice. */
 static void test_no_event_is_told_again_after_hundreds_of_others(void **state)
 {
     struct story story;
@@ -717,14 +728,15 @@ static void test_the_name_query_is_answered(void **state)
     hear(&story, MESSAGE_QUERY, &query);
     expect(&story, ">9 response\n");
     query.id = 2;
-    query.payload = SLICE_LITERAL("me"); /* Who is asked about itself says nothing. */
+    /* A member does not respond to a query about its own name. */
+    query.payload = SLICE_LITERAL("me");
     hear(&story, MESSAGE_QUERY, &query);
     expect(&story, "");
     story_deinit(&story);
 }
 
-/* The key ring of hundreds of members is asked for over UDP: who asks with a relay factor gets each
- * response by several ways. */
+/* A keyring query goes to hundreds of members over UDP. With a relay factor, the querying member
+ * receives each response over several paths. */
 static void test_a_response_goes_through_others_and_counts_once(void **state)
 {
     const struct gossip_address asker = address(9);
@@ -755,7 +767,7 @@ static void test_a_response_goes_through_others_and_counts_once(void **state)
     hear(&story, MESSAGE_RESPONSE, &response);
     expect(&story, "");
 
-    /* A second query while the first one goes on: each response counts once for each. */
+    /* While two queries are in progress, a member's response counts once for each query. */
     const uint64_t next = gossip_query(story.core, story.now_us, query.name, SLICE_EMPTY, 100, 0);
     forget(&story);
     response.from = SLICE_LITERAL("me");
@@ -771,8 +783,8 @@ static void test_a_response_goes_through_others_and_counts_once(void **state)
     story_deinit(&story);
 }
 
-/* Two pools, one of which thinks the other dead: after one push/pull each side asks, none believes.
- */
+/* Two members disagree on whether "a" is dead. After a push/pull, neither adopts the other's view:
+ * one only suspects "a", and the other probes it. */
 static void test_a_push_pull_buries_nobody(void **state)
 {
     struct story story;
@@ -819,13 +831,16 @@ static void test_a_push_pull_that_overtakes_a_goodbye_makes_no_failure_of_it(voi
     hear_alive(&other, "a", 2, 1, "dc1", "id-a");
     hear(&other, MESSAGE_LEAVE, &leave);
     gossip_leave(other.core, other.now_us);
-    gossip_leave(story.core, story.now_us); /* So it takes what it hears of "me" undisputed. */
+    /* Both members are named "me". A leaving member does not refute what it hears about that
+     * name. */
+    gossip_leave(story.core, story.now_us);
     gossip_join(other.core, &request);
     gossip_serve(story.core, story.now_us, &from, buffer_slice(&request), &answer);
     hear(&story, MESSAGE_LEAVE, &leave);
     hear_of(&story, MESSAGE_DEAD, "a", 1, "a");
     assert_int_equal(member(&story, "a")->status, GOSSIP_LEFT);
-    assert_true(story.core->self->ltime < other.core->self->ltime); /* The sender's own, too. */
+    /* The Lamport time of the sender's own leave was not adopted either. */
+    assert_true(story.core->self->ltime < other.core->self->ltime);
     buffer_deinit(&request);
     buffer_deinit(&answer);
     story_deinit(&story);

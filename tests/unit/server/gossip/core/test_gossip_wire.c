@@ -1,5 +1,5 @@
-/* Packets of real agents of Consul 1.8.7 (tests/gossip/vectors) are read, and written again byte
- * for byte; what is no packet is refused. */
+/* Tests that packets recorded from Consul 1.8.7 agents (tests/gossip/vectors) are decoded and
+ * re-encoded byte for byte, and that invalid packets are rejected. */
 
 #include <dirent.h>
 #include <jansson.h>
@@ -35,7 +35,7 @@ static void expect_same(const char *name, struct slice got, struct slice expecte
     }
 }
 
-/* Reads a value of `type` and writes it again. */
+/* Decodes a message of `type` and asserts that encoding it gives the same bytes. */
 static struct message again(const char *name, enum message_type type, struct reader *reader)
 {
     struct buffer out = {0};
@@ -241,7 +241,7 @@ static void test_what_is_no_message_is_refused(void **state)
         {"compressed by an unknown way", "0982a4416c676f01a342756600"},
         {"compressed without an end", "0982a4416c676f00a3427566a2ffff"},
         {"a code that the table does not have yet", "0982a4416c676f00a3427566a3040300"},
-        {"compressed twice", /* "09 80" is inside */ "0982a4416c676f00a3427566a409000405"},
+        {"compressed twice", /* the content is "09 80" */ "0982a4416c676f00a3427566a409000405"},
     };
 
     (void)state;
@@ -258,7 +258,8 @@ static void test_what_is_no_message_is_refused(void **state)
     }
 }
 
-/* "aaaa..." is the worst: each code stands for one byte more than the one before. */
+/* "aaaa..." is the worst case for LZW, because each code expands to one byte more than the previous
+ * code. */
 static void test_little_that_inflates_to_much_is_refused(void **state)
 {
     char codes[4096];

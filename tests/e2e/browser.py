@@ -1,4 +1,4 @@
-"""Debian's Chromium, headless, on the page of a server or an agent."""
+"""Drives the web UI of a server or client agent with Debian's headless Chromium."""
 import contextlib
 import os
 
@@ -38,7 +38,8 @@ class Browser(webdriver.Chrome):
             raise
 
     def click(self, text="", selector="a, button"):
-        """The first such element that has the text, as soon as there is one."""
+        """Waits for an element that matches `selector` and contains `text`, and clicks the first
+        one."""
         def done():
             with contextlib.suppress(WebDriverException, StopIteration, IndexError):
                 at = next(at for at, one in enumerate(self.texts(selector)) if text in one)
@@ -51,11 +52,12 @@ class Browser(webdriver.Chrome):
         webdriver.ActionChains(self).send_keys(*keys).perform()
 
     def picture(self, name):
-        """`RECORD=1` writes the pictures of docs/how-to/web-ui.md anew."""
+        """Checks that the page needs no horizontal scrolling. With RECORD=1, also saves a
+        screenshot for docs/how-to/web-ui.md."""
         assert self.execute_script("return document.documentElement.scrollWidth <= innerWidth")
         if os.environ.get("RECORD"):
             self.save_screenshot(os.path.join(ROOT, "docs", "images", "ui-%s.png" % name))
 
     def faults(self):
-        """Exceptions, and what the content policy has forbidden."""
+        """Returns the browser's JavaScript exceptions and Content Security Policy violations."""
         return [line["message"] for line in self.get_log("browser") if line["source"] != "network"]

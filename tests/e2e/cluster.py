@@ -1,8 +1,7 @@
-"""Starts, kills and asks a cluster of servers, on loopback addresses of its own.
+"""Starts, kills and queries a test cluster that runs on its own loopback addresses.
 
-The program under test is PROCONSUL_BINARY, by default build/release/proconsul (what it stands in for
-can be named there too, to compare). All waits are bounded.
-"""
+The program under test is PROCONSUL_BINARY, by default build/release/proconsul. The variable can
+also name a Consul binary, for comparison. Every wait has a timeout."""
 import http.client
 import json
 import os
@@ -20,13 +19,14 @@ BINARY = os.environ.get("PROCONSUL_BINARY", os.path.join(ROOT, "build", "release
 
 HTTP_PORT, DNS_PORT, SERVER_PORT, SERF_PORT = 8500, 8600, 8300, 8301
 
-# For `extra`, where no request may fail: no leader is given up because the machine is busy, and what waits for one
-# waits longer than an election takes.
+# Extra configuration for tests in which no request may fail. The long Raft timeouts keep a busy
+# machine from causing elections, and requests wait for a leader longer than an election takes.
 PATIENT = {"performance": {"raft_multiplier": 5, "rpc_hold_timeout": "25s"}}
 
 
 def wait_for(what, condition, seconds):
-    """Polls until the condition gives something true, and returns that; fails after `seconds`."""
+    """Polls `condition` until it returns a true value, and returns that value. Fails after
+    `seconds`."""
     deadline = time.monotonic() + seconds
     last = None
     while time.monotonic() < deadline:
@@ -41,15 +41,18 @@ def wait_for(what, condition, seconds):
 
 
 def blocks(page):
-    """The code blocks of a page of docs/ that have a name, as in "```hcl patroni.hcl": name -> text."""
+    """Returns {name: text} for the named code blocks of a page in docs/, such as "```hcl
+    patroni.hcl"."""
     with open(os.path.join(ROOT, "docs", page), encoding="utf-8") as file:
         found = re.findall(r"^( *)```\w+ (\S+)\n(.*?)^\1```", file.read(), re.M | re.S)
     return {name: re.sub("(?m)^" + indent, "", text) for indent, name, text in found}
 
 
 def free_network():
-    """A 127.x.y. prefix on which nothing listens at our ports, and a socket that keeps others from taking it, also while
-    none of our servers run."""
+    """Finds a 127.x.y. prefix on which the cluster's ports are free.
+
+    Returns the prefix and a socket that reserves it. The socket keeps other tests from taking the
+    prefix even while no server of this cluster is running."""
     for _ in range(100):
         prefix = "127.%d.%d." % (random.randint(1, 250), random.randint(1, 250))
         claim = socket.socket()
@@ -65,7 +68,8 @@ def free_network():
 
 
 class Sockets:
-    """Listening sockets as systemd would hold them for a service: they outlive its processes."""
+    """Holds listening sockets as systemd's socket activation does, so that they survive a restart
+    of the agent."""
 
     def __init__(self, address):
         self.sockets = [socket.socket(socket.AF_INET, kind) for kind in (socket.SOCK_STREAM, socket.SOCK_STREAM, socket.SOCK_DGRAM)]
@@ -79,9 +83,10 @@ class Sockets:
         return [one.fileno() for one in self.sockets]
 
     def command(self, command):
-        """The command, to be run with the descriptors, which it gets as 3 and up."""
+        """Wraps `command` so that it receives the sockets as file descriptors 3 and up."""
         count, first = len(self.sockets), 3
-        # By way of numbers that are nobody's, as one of the descriptors may be another's goal.
+        # Move the descriptors through unused numbers, because one socket's current number may be
+        # another's target.
         moves = ["%d<&%d" % (200 + i, number) for i, number in enumerate(self.descriptors())]
         moves += ["%d<&%d %d<&-" % (first + i, 200 + i, 200 + i) for i in range(count)]
         moves += ["%d<&-" % number for number in self.descriptors() if number >= first + count]
@@ -101,7 +106,7 @@ class Server:
         self.data_dir = os.path.join(cluster.dir, self.name)
         self.log_path = os.path.join(cluster.dir, self.name + ".log")
         self.process = None
-        self.sockets = None  # Sockets, if a service manager is to hold them
+        self.sockets = None  # a Sockets object if the server uses socket activation
 
     def config(self):
         config = {
@@ -115,11 +120,12 @@ class Server:
             "retry_join": [server.address for server in self.cluster.servers],
             "retry_interval": "1s",
             "performance": {"raft_multiplier": 1},
-            # On a busy machine a test may take so long that a server which it killed would be taken out of the quorum.
+            # On a busy machine, a test may run so long that autopilot would remove a server that
+            # the test killed.
             "autopilot": {"cleanup_dead_servers": False},
             "ports": {"http": HTTP_PORT, "dns": DNS_PORT, "server": SERVER_PORT,
                       "serf_lan": SERF_PORT, "serf_wan": -1},
-            "disable_update_check": True,  # Consul's, where it is compared.
+            "disable_update_check": True,  # needed when the binary is Consul
         }
         config.update(self.cluster.extra)
         return config
@@ -135,12 +141,12 @@ class Server:
         return path
 
     def reload(self):
-        """With the configuration as it is now; returns status and text."""
+        """Rewrites the configuration file and reloads it. Returns (status, body)."""
         self.write_config()
         return self.request("PUT", "/v1/agent/reload")[::2]
 
     def cli(self, *arguments, token=None, **more):
-        """Runs a command against this one."""
+        """Runs a proconsul command against this agent."""
         env = {**os.environ, "CONSUL_HTTP_ADDR": "%s:%d" % (self.address, HTTP_PORT), "CONSUL_HTTP_TOKEN": token or self.cluster.token or ""}
         return subprocess.run([BINARY, *arguments], env=env, cwd=self.cluster.dir, capture_output=True, text=True, timeout=120, check=False, **more)
 
@@ -155,26 +161,26 @@ class Server:
             self.process = subprocess.Popen(self.command(path), stdin=subprocess.DEVNULL, stdout=log, stderr=log, **sockets)
 
     def alive(self):
-        process = self.process  # Threads ask, too, while it is killed.
+        process = self.process  # Read it once: another thread may kill the server meanwhile.
         return process is not None and process.poll() is None
 
     def kill(self):
-        """kill -9"""
+        """Sends SIGKILL and waits for the process to exit."""
         if self.process is not None:
             self.process.send_signal(signal.SIGKILL)
             self.process.wait(60)
             self.process = None
 
     def stop(self, seconds=60):
-        """SIGTERM; returns the exit status."""
+        """Sends SIGTERM and returns the exit status."""
         self.process.terminate()
         status = self.process.wait(seconds)
         self.process = None
         return status
 
     def pause(self):
-        """SIGSTOP; returns when all threads stand still. The kernel gives the signal to one of them, and the others go on
-        answering until that one has had a core."""
+        """Sends SIGSTOP and waits until all threads have stopped. The kernel delivers the signal to
+        one thread, and the others keep running until that thread is scheduled."""
         self.process.send_signal(signal.SIGSTOP)
         assert os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT).si_code == os.CLD_STOPPED
 
@@ -186,7 +192,7 @@ class Server:
             return file.read()
 
     def memory_mib(self):
-        """Resident, not backed by files."""
+        """Returns the resident memory that is not file-backed."""
         with open("/proc/%d/status" % self.process.pid, encoding="ascii") as file:
             for line in file:
                 if line.startswith("RssAnon:"):
@@ -196,7 +202,8 @@ class Server:
     # --- HTTP ---
 
     def request(self, method, path, body=None, timeout=30, token=None):
-        """With the cluster's management token, if it has one; `token` is another one, or "" for none."""
+        """Sends a request and returns (status, headers, body). `token` defaults to the cluster's
+        management token, if there is one. Pass "" to send no token."""
         token = self.cluster.token if token is None else token
         connection = http.client.HTTPConnection(self.address, HTTP_PORT, timeout=timeout)
         try:
@@ -215,14 +222,16 @@ class Server:
         return json.loads(body)
 
     def put(self, key, value, query="", timeout=30):
-        """True or false as answered; raises on anything else."""
+        """Writes a key and returns the response, True or False. Raises ValueError unless the status
+        is 200."""
         status, _, body = self.request("PUT", "/v1/kv/" + key + query, value, timeout)
         if status != 200:
             raise ValueError("PUT %s: %d %r" % (key, status, body[:200]))
         return json.loads(body)
 
     def store(self, key, value, seconds=60):
-        """Puts until that is acknowledged: where an election on a busy machine is no failure."""
+        """Retries a write until it is acknowledged. Use it where an election on a busy machine
+        should not fail the test."""
         wait_for("a write of " + key, lambda: self.put(key, value), seconds)
 
     def leader(self):
@@ -230,7 +239,7 @@ class Server:
 
 
 class Agent(Server):
-    """A client agent: no server, it hands on to them what it is asked."""
+    """A client agent, which forwards requests to the servers."""
 
     def __init__(self, cluster, number):
         super().__init__(cluster, number)
@@ -249,7 +258,8 @@ class Agent(Server):
 
 class Cluster:
     def __init__(self, size=5, extra=None, binary=BINARY, parent_dir=None, server_class=Server):
-        """`extra` goes over the servers' configuration; their files go into `parent_dir`."""
+        """`extra` overrides keys of the servers' configuration. Their files are created under
+        `parent_dir`."""
         self.size = size
         self.extra = extra or {}
         self.token = self.extra.get("acl", {}).get("tokens", {}).get("initial_management")
@@ -265,7 +275,8 @@ class Cluster:
     def __enter__(self):
         try:
             self.start()
-        except BaseException:  # An interrupt, too: nobody else would stop what runs by then.
+        # Includes KeyboardInterrupt: nothing else would stop the servers that have started.
+        except BaseException:
             self.close(True)
             raise
         return self
@@ -279,7 +290,8 @@ class Cluster:
         self.wait_leader()
 
     def start_agent(self, extra=None):
-        """One more client agent, with `extra` over its configuration; does not wait for it."""
+        """Starts another client agent without waiting for it. `extra` overrides keys of its
+        configuration."""
         agent = Agent(self, 100 + len(self.agents))
         agent.extra = extra or {}
         self.agents.append(agent)
@@ -287,7 +299,8 @@ class Cluster:
         return agent
 
     def close(self, failed=False):
-        """Prints the ends of the logs if it `failed`."""
+        """Kills all processes and removes their files. If `failed` is set, first prints the end of
+        each log."""
         for server in self.agents + self.servers:
             server.kill()
         self.claim.close()
@@ -301,7 +314,7 @@ class Cluster:
         return [server for server in self.servers if server.alive()]
 
     def wait_leader(self, seconds=60):
-        """Until all live servers name the same live leader; returns it."""
+        """Waits until all live servers report the same live leader, and returns it."""
         def agreed():
             said = {server.leader() for server in self.live()}
             if len(said) != 1:
@@ -314,7 +327,7 @@ class Cluster:
         return wait_for("a leader that all know", agreed, seconds)
 
     def wait_members(self, seconds=60):
-        """Until the catalog has all servers with a passing serfHealth."""
+        """Waits until all servers are in the catalog with a passing serfHealth check."""
         def all_passing():
             checks = self.live()[0].get_json("/v1/health/state/passing?stale") or []
             nodes = {check["Node"] for check in checks if check["CheckID"] == "serfHealth"}
@@ -322,7 +335,8 @@ class Cluster:
         return wait_for("all servers in the catalog", all_passing, seconds)
 
     def wait_equal(self, seconds=60):
-        """Until the live servers' own stores show the same entries, sessions and catalog."""
+        """Waits until stale reads on all live servers return the same keys, sessions and catalog.
+        Returns {path: response}."""
         paths = ("/v1/kv/?recurse&stale", "/v1/session/list?stale", "/v1/catalog/nodes?stale",
                  "/v1/health/state/any?stale")
         state = {}

@@ -1,9 +1,11 @@
-"""A fleet as operators run it: three servers and an agent on every other host, each host a network namespace of its own around a
-bridge, where everybody asks 127.0.0.1. Patroni, PostgreSQL and dnsmasq run on three hosts; on another one a client inserts
-fifty rows a second into the database that DNS names. What DNS says on each host is written down ten times a second.
+"""A test fleet that resembles a production deployment.
 
-Both Proconsul and Consul can be the agents and the servers (`binary`): what is measured is measured the same way.
-"""
+There are three servers and six hosts with a client agent. Each has its own network namespace on a
+shared bridge, and programs reach their local agent at 127.0.0.1. Three hosts run Patroni,
+PostgreSQL and dnsmasq. On another host, a client inserts fifty rows per second into the database
+that DNS returns. The DNS response on each host is recorded ten times per second.
+
+`binary` can be Proconsul or Consul, so that both are measured in the same way."""
 import contextlib
 import http.client
 import select
@@ -29,7 +31,8 @@ POSTGRES_PORT = 5432
 
 
 class Host(network.NetworkServer):
-    """One host's agent: a server for the first numbers, else a client agent."""
+    """The agent on one host. The lowest-numbered hosts are servers, and the rest are client
+    agents."""
 
     def __init__(self, owner, number):
         super().__init__(owner, number)
@@ -71,7 +74,7 @@ class Host(network.NetworkServer):
 
 
 class Database(patroni_nodes.Node):
-    """Patroni and PostgreSQL on a host, which know the host's own agent only."""
+    """Patroni and PostgreSQL on one host. Patroni talks only to that host's agent."""
 
     def __init__(self, group, number, host):
         super().__init__(group, number, host)
@@ -100,13 +103,15 @@ class Database(patroni_nodes.Node):
 
 
 class Fleet(network.NetworkCluster):
-    # Patroni's. A host that is cut off for ten seconds keeps its lock: the lock's session lives for half of ttl at least.
+    # Patroni's timing. The leader lock's session lives for at least half of ttl, so a host that is
+    # cut off for ten seconds keeps its lock.
     timing = {"ttl": 30, "loop_wait": 2, "retry_timeout": 14}
 
     check_interval = "2s"
 
     def __init__(self, binary=BINARY, activated=True):
-        """`activated`: a service manager holds the agents' sockets, if the program knows what to do with them."""
+        """`activated` enables socket activation for the agents. Set it only if the binary supports
+        that."""
         super().__init__(SERVERS, server_class=Host)
         self.binary = binary
         self.activated = activated
@@ -118,7 +123,7 @@ class Fleet(network.NetworkCluster):
         self.names = Names(self)
         self.inserts = Inserts(self, self.applications[0])
 
-    # --- life ---
+    # --- starting and stopping ---
 
     def start(self):
         super().start()
@@ -161,7 +166,7 @@ class Fleet(network.NetworkCluster):
         finally:
             super().close(failed)
 
-    # --- looking; as in patroni_nodes.Group ---
+    # --- inspection, as in patroni_nodes.Group ---
 
     def primaries(self, seconds=3):
         return [one for one in self.databases if one.process is not None and one.is_primary(seconds)]
@@ -177,11 +182,12 @@ class Fleet(network.NetworkCluster):
     # --- faults ---
 
     def cut(self, server):
-        """Packets vanish, and nobody is told: the link stays up, but leads nowhere."""
+        """Silently drops the host's packets. The link stays up but is detached from the bridge."""
         network.run("ip", "-n", self.hub, "link", "set", self.link(server), "nomaster")
 
     def part(self, *servers, apart=True):
-        """These do not reach each other any more; all others reach them."""
+        """Isolates these hosts from each other, or reconnects them if `apart` is false. All other
+        hosts can still reach them."""
         for server in servers:
             network.run("ip", "netns", "exec", self.hub, "bridge", "link", "set", "dev", self.link(server),
                         "isolated", "on" if apart else "off")
@@ -191,13 +197,14 @@ class Fleet(network.NetworkCluster):
 
 
 class Names:
-    """What DNS says on each host, over time: asked through dnsmasq where it runs, else of the agent."""
+    """Records how each host resolves the primary's name over time. Queries go through dnsmasq on
+    the hosts that run it, and directly to the agent elsewhere."""
     INTERVAL = 0.1
-    SILENCE = 5.0  # as long as resolvers wait for an answer
+    SILENCE = 5.0  # seconds; the default timeout of resolvers
 
     def __init__(self, fleet):
         self.fleet = fleet
-        self.log = {}  # host -> [(time, what was said from then on)]
+        self.log = {}  # host -> [(time, result from that time on)]
         self.ending = threading.Event()
         self.thread = threading.Thread(target=self.run, daemon=True)
 
@@ -228,7 +235,7 @@ class Names:
             for asked, host in asking.items():
                 try:
                     asked.send(wire)
-                except OSError:  # The last question was refused.
+                except OSError:  # The previous query was refused (ICMP port unreachable).
                     self.note(host, start, "refused")
                     last[host] = start
             while (left := start + self.INTERVAL - time.monotonic()) > 0:
@@ -257,20 +264,21 @@ class Names:
         if not log or log[-1][1] != what:
             log.append((when, what))
 
-    # --- looking ---
+    # --- inspection ---
 
     def now(self):
         return {host: log[-1][1] if log else None for host, log in self.log.items()}
 
     def wait(self, database, seconds, hosts=None):
-        """Until DNS names this database alone, on all hosts whose agent runs."""
+        """Waits until DNS returns only this database on every host whose agent is running."""
         def agreed():
             now = self.now()
             return all(now.get(host) == database.address for host in hosts or self.fleet.hosts() if host.alive())
         wait_for("DNS to name %s everywhere" % database.address, agreed, seconds)
 
     def spans(self, host, since, until=None):
-        """[(seconds after `since`, duration, what was said)]"""
+        """Yields (seconds after `since`, duration, result) for each period with a constant DNS
+        result."""
         until = until or time.monotonic()
         log = self.log[host] + [(until, None)]
         for (start, what), (end, _) in zip(log, log[1:]):
@@ -279,16 +287,18 @@ class Names:
                 yield start - since, end - start, what
 
     def said(self, since, hosts=None):
-        """All that DNS said anywhere."""
+        """Returns the set of DNS results that the hosts have seen since the given time."""
         return {what for host in hosts or self.fleet.hosts() for _, _, what in self.spans(host, since)}
 
     def since(self, address, hosts):
-        """When the last of these hosts began to say this address alone, which all do now."""
+        """Returns the time at which the last of `hosts` switched to `address`. All must be
+        returning it now."""
         return max(self.log[host][-1][0] for host in hosts if self.log[host][-1][1] == address)
 
     def other_than(self, addresses, since, until=None, hosts=None):
-        """The longest time in all that a host's DNS said anything but one of these addresses: (seconds, host's name, what it
-        said)."""
+        """Finds the host whose DNS result was outside `addresses` for the longest total time.
+
+        Returns (seconds, host name, description of the results)."""
         worst = (0, None, "")
         for host in hosts or self.fleet.hosts():
             spans = [span for span in self.spans(host, since, until) if span[2] not in addresses]
@@ -299,7 +309,8 @@ class Names:
 
 
 class Inserts(patroni_nodes.Inserter):
-    """Asks the agent of its host whom to connect to; asks again when the connection has broken."""
+    """Inserts rows into the primary, whose address it gets from the local agent's DNS. It resolves
+    the name again whenever the connection breaks."""
     TIMEOUT_MS = 3000
 
     def __init__(self, fleet, host):
@@ -331,7 +342,7 @@ class Inserts(patroni_nodes.Inserter):
         return connection
 
     def longest_gap(self, since, until=None):
-        """Seconds between one acknowledged insert and the next."""
+        """Returns the longest time without an acknowledged insert, in seconds."""
         until = until or time.monotonic()
         times = [when for _, when in self.acknowledged if since <= when <= until]
         return max(end - start for start, end in zip([since] + times, times + [until]))

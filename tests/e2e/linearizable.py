@@ -1,10 +1,12 @@
-"""Checks histories of one register for linearizability (Wing and Gong's search, with Lowe's memory of visited states).
+"""Checks the history of one register for linearizability. The algorithm is Wing and Gong's search
+with Lowe's cache of visited states.
 
-An operation is (start, end, kind, arguments): "write" value, "read" value, "cas" (index or 0, value, done). Values are
-hashable. `end` is None for an operation whose outcome is unknown: it may take effect at any later moment, or never.
-The register's state is (value, version); every successful write makes a new version. What a cas compares is the version, which a
-client knows as an opaque token: here, the value that it read, since each write has a value of its own.
-"""
+An Operation has a start time, an end time and a kind: "write", "read" or "cas" (compare-and-set).
+Values must be hashable. `end` is None if the outcome is unknown; such an operation may take effect
+at any later time, or never.
+
+The real compare-and-set compares versions. Every write in a history has a unique value, so the
+model compares values instead."""
 
 
 class Operation:
@@ -13,8 +15,8 @@ class Operation:
     def __init__(self, start, end, kind, value=None, expected=None, done=True):
         self.start, self.end = start, end
         self.kind, self.value = kind, value
-        self.expected = expected  # cas: the value that must be there
-        self.done = done          # cas: whether it was
+        self.expected = expected  # cas: the value that the register must hold
+        self.done = done          # cas: whether the operation succeeded
 
     def __repr__(self):
         return "%s(%r%s) %s [%.4f, %s]" % (
@@ -24,12 +26,13 @@ class Operation:
 
 
 def apply(operation, state):
-    """The state after the operation in `state`, or None if it cannot have happened there."""
+    """Returns the state after applying the operation to `state`, or None if the operation's result
+    is impossible in that state."""
     if operation.kind == "write":
         return (operation.value,)
     if operation.kind == "read":
         return state if state[0] == operation.value else None
-    if operation.end is None:  # a cas of unknown outcome
+    if operation.end is None:  # a cas with an unknown outcome
         return (operation.value,) if state[0] == operation.expected else state
     if operation.done:
         return (operation.value,) if state[0] == operation.expected else None
@@ -37,8 +40,9 @@ def apply(operation, state):
 
 
 def relevant(operations):
-    """Without what cannot matter: reads that were not answered, and writes of unknown outcome whose value nobody has seen. Such a
-    write may as well never happen, unless a cas was refused: it may be what stood in its way."""
+    """Drops the operations that cannot affect the result: reads without a response, and writes with
+    an unknown outcome whose value was never observed. If any cas failed, such writes are kept,
+    because one of them may explain the failure."""
     seen = {one.value for one in operations if one.kind == "read"}
     seen |= {one.expected for one in operations if one.kind == "cas"}
     refused = any(one.kind == "cas" and one.end is not None and not one.done for one in operations)
@@ -47,8 +51,11 @@ def relevant(operations):
 
 
 def check(operations, initial=None, states_max=200000):
-    """True if some order of the operations, each between its start and its end, explains all answers; None if that was not decided
-    within so many states: the search takes exponential time when many outcomes are unknown."""
+    """Returns whether some order of the operations, each placed between its start and end, explains
+    all results.
+
+    Returns None if the search gives up after `states_max` states. It takes exponential time when
+    many outcomes are unknown."""
     infinity = float("inf")
     operations = sorted(relevant(operations), key=lambda one: one.start)
     ends = [infinity if one.end is None else one.end for one in operations]
@@ -65,7 +72,7 @@ def check(operations, initial=None, states_max=200000):
         if len(seen) == states_max:
             return None
         seen.add((taken, state))
-        # Whatever began after the first end among the untaken cannot come next.
+        # An operation cannot come next if it started after another remaining operation ended.
         candidates, first_end = [], infinity
         for position in range(count):
             if not taken >> position & 1:
@@ -76,7 +83,8 @@ def check(operations, initial=None, states_max=200000):
         following = [(position, apply(operations[position], state)) for position in candidates
                      if operations[position].start <= first_end]
         following = [(position, after) for position, after in following if after is not None]
-        # What happens without changing anything may as well happen now: no other order gains by delaying it.
+        # Take completed operations that leave the state unchanged right away. Delaying them cannot
+        # make another order valid.
         idle = [position for position, after in following
                 if after == state and operations[position].end is not None]
         if idle:

@@ -1,6 +1,8 @@
-"""Five servers in five network namespaces around a bridge in a sixth, which the clients live in. Links are cut with `ip link`,
-single directions with blackhole routes: what every kernel has. Where it has them, nftables drops packets at random, and a
-token bucket makes links slow."""
+"""Runs a cluster with each server in its own network namespace, for tests of network faults.
+
+The namespaces share a bridge in one more namespace, where the test's clients run. `ip link` cuts
+links and blackhole routes cut single directions, which works on every kernel. If the kernel
+supports them, nftables drops random packets and a token bucket slows links down."""
 import contextlib
 import ctypes
 import random
@@ -9,7 +11,7 @@ import subprocess
 import cluster
 
 CLONE_NEWNET = 0x40000000
-SUBNET = "10.213.77."  # inside of our own namespaces only
+SUBNET = "10.213.77."  # used only inside the test's namespaces
 
 
 def run(*arguments):
@@ -19,7 +21,8 @@ def run(*arguments):
 
 
 def enter(namespace):
-    """Moves the calling thread into a network namespace (an open file): the sockets that it makes from now on are there."""
+    """Moves the calling thread into a network namespace, given as an open file. Sockets that the
+    thread creates afterwards belong to that namespace."""
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.setns(namespace.fileno(), CLONE_NEWNET) != 0:
         raise OSError(ctypes.get_errno(), "setns")
@@ -27,7 +30,8 @@ def enter(namespace):
 
 @contextlib.contextmanager
 def inside(name):
-    """Within it the calling thread lives in the network namespace of this name; sockets and processes made there stay there."""
+    """Runs the `with` block in the named network namespace. Sockets and processes created in the
+    block stay in that namespace."""
     with open("/proc/thread-self/ns/net", "rb") as before, open("/run/netns/" + name, "rb") as namespace:
         enter(namespace)
         try:
@@ -52,12 +56,13 @@ class NetworkCluster(cluster.Cluster):
         self.hub = self.prefix + "-hub"
         super().__init__(size, server_class=server_class)
         self.blocked = set()
-        self.faults = {"lossy", "slow"}  # that this kernel can do
+        # worsen() removes the faults that this kernel does not support
+        self.faults = {"lossy", "slow"}
         self.home = open("/proc/thread-self/ns/net", "rb")
         self.inside = None
 
     def enter(self):
-        """Moves the calling thread to where the clients live."""
+        """Moves the calling thread into the clients' namespace."""
         enter(self.inside)
 
     def link(self, server):
@@ -102,14 +107,15 @@ class NetworkCluster(cluster.Cluster):
         run("ip", "-n", self.hub, "link", "set", self.link(server), "down")
 
     def block(self, source, target):
-        """Nothing of `source` reaches `target` any more; the other direction stays open."""
+        """Drops all packets from `source` to `target`. The other direction stays open."""
         if (source, target) not in self.blocked:
             run("ip", "-n", source.namespace, "route", "add", "blackhole", target.address + "/32")
             self.blocked.add((source, target))
 
     def worsen(self, kind, server):
-        """Makes the server's link "lossy" (a packet in five is lost, either way) or "slow" (256 kbit/s out, a queue of a second).
-        False: this kernel cannot."""
+        """Degrades the server's link. "lossy" drops one packet in five in both directions. "slow"
+        limits outgoing traffic to 256 kbit/s with a one-second queue. Returns False if the kernel
+        lacks support."""
         loss = "table inet loss { chain %s { type filter hook %s priority 0; numgen random mod 5 == 0 drop; }; }"
         commands = {
             "lossy": [["nft", loss % (hook, hook)] for hook in ("input", "output")],

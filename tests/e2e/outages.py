@@ -1,25 +1,28 @@
-"""What happens to a fleet (fleet.py) when a part of it dies, is cut off or replaced. Each function does one thing to a fleet whose
-database works, waits until all is well again, and returns what clients noticed of it."""
+"""Outage scenarios for a fleet (fleet.py).
+
+Each scenario starts from a working database, causes one outage, waits for the fleet to recover, and
+returns what the clients noticed."""
 import time
 
 from cluster import wait_for
 
-SETTLED = 180  # seconds at most until all is well again
+SETTLED = 180  # maximum time for the fleet to recover, in seconds
 PRIMARY_KEY = "/v1/kv/service/patroni/leader"
 
 
 class Notice:
-    """What clients noticed from `since` on."""
+    """The effect of an outage on inserts and DNS, from the time `since` until now."""
 
     def __init__(self, fleet, since, addresses, hosts=None):
-        """`addresses`: what DNS may say. `hosts`: whose DNS counts, by default all."""
+        """`addresses` are the correct DNS results. `hosts` are the hosts whose DNS is evaluated
+        (default: all)."""
         self.since, self.hosts = since, hosts
         self.inserts = fleet.inserts.longest_gap(since)
         self.names, self.where, self.said = fleet.names.other_than(addresses, since, hosts=hosts)
         self.remarks = []
 
     def brief(self):
-        """For a table."""
+        """Returns a short summary for a table cell."""
         seconds = [("inserts stall for %.0f s", self.inserts), ("DNS is wrong for %.1f s", self.names)]
         return "; ".join([text % value for text, value in seconds if value >= 1] + self.remarks) or "no effect"
 
@@ -31,7 +34,8 @@ class Notice:
 
 
 def settle(fleet, primary=None):
-    """Waits until there is one primary with its replicas, DNS names it everywhere and inserts go on. Returns it."""
+    """Waits until there is one primary with its replicas, DNS returns it on every host, and inserts
+    succeed. Returns the primary."""
     if primary is None:
         primary = fleet.wait_primary(SETTLED)
     fleet.names.wait(primary, SETTLED)
@@ -41,12 +45,12 @@ def settle(fleet, primary=None):
 
 
 def watch(seconds):
-    """Lets time pass in which something would show."""
+    """Waits so that any delayed effect of the outage is recorded."""
     time.sleep(seconds)
 
 
 def agent_upgraded(fleet):
-    """The agent on the primary's host is stopped and started again, as for an upgrade."""
+    """Stops and restarts the agent on the primary's host, as an upgrade does."""
     primary = settle(fleet)
     start = time.monotonic()
     primary.server.stop()
@@ -57,7 +61,7 @@ def agent_upgraded(fleet):
 
 
 def agent_killed(fleet):
-    """The agent on the primary's host is killed, and is back after three seconds."""
+    """Kills the agent on the primary's host and restarts it after three seconds."""
     primary = settle(fleet)
     start = time.monotonic()
     primary.server.kill()
@@ -69,7 +73,8 @@ def agent_killed(fleet):
 
 
 def agent_dead(fleet):
-    """The agent on the primary's host is dead for half a minute; the host and the database are well."""
+    """Keeps the agent on the primary's host down for 30 seconds, while the database keeps
+    running."""
     primary = settle(fleet)
     start = time.monotonic()
     primary.server.kill()
@@ -81,7 +86,8 @@ def agent_dead(fleet):
 
 
 def host_cut_off(fleet, seconds=10):
-    """No packet reaches the primary's host or leaves it for ten seconds. DNS counts from when the cable is back."""
+    """Disconnects the primary's host from the network for `seconds`. DNS is evaluated only after
+    the host is reconnected."""
     primary = settle(fleet)
     start = time.monotonic()
     fleet.cut(primary.server)
@@ -98,7 +104,8 @@ def host_cut_off(fleet, seconds=10):
 
 
 def link_cut(fleet, seconds=20):
-    """The primary's host and the servers' leader do not reach each other for a while; all others reach both."""
+    """Cuts the link between the primary's host and the Raft leader. All other hosts can still reach
+    both."""
     primary, leader = settle(fleet), fleet.wait_leader()
     start = time.monotonic()
     fleet.part(primary.server, leader)
@@ -112,7 +119,8 @@ def link_cut(fleet, seconds=20):
 
 
 def host_dead(fleet):
-    """The primary's host loses its power, another database takes over, and the host comes back later."""
+    """Simulates a power loss on the primary's host, and restarts the host after another database
+    has taken over. Returns one Notice for the outage and one for the restart."""
     old = settle(fleet)
     start = time.monotonic()
     fleet.cut(old.server)
@@ -131,12 +139,12 @@ def host_dead(fleet):
     old.start()
     watch(15)
     settle(fleet, primary)
-    # Its own agent knows nothing before it has joined.
+    # Ignore DNS on the restarted host, because its agent has no current data until it has rejoined.
     return dead, Notice(fleet, start, {primary.address}, alive)
 
 
 def servers_killed(fleet, servers, seconds):
-    """These servers are killed, and start again after a while."""
+    """Kills the given servers and restarts them after `seconds`."""
     primary = settle(fleet)
     start = time.monotonic()
     for server in servers:
@@ -147,7 +155,7 @@ def servers_killed(fleet, servers, seconds):
     fleet.wait_leader()
     watch(5)
     last = settle(fleet)
-    # Whose agent is dead gets no answer.
+    # Ignore DNS on the hosts of the killed servers, where no agent could respond.
     notice = Notice(fleet, start, {primary.address}, [host for host in fleet.hosts() if host not in servers])
     if last is not primary:
         notice.remarks.append("another primary")
@@ -155,8 +163,8 @@ def servers_killed(fleet, servers, seconds):
 
 
 def servers_all_gone(fleet, seconds=8):
-    """All servers are killed and start again. Also counts how often a client that waits for a change of a key, as Patroni does,
-    is sent away meanwhile."""
+    """Kills all servers and restarts them. Also measures how often a blocking query like Patroni's
+    returns during the outage. Returns one Notice for the outage and one for the restart."""
     primary = settle(fleet)
     start = time.monotonic()
     for server in fleet.servers:
@@ -188,7 +196,8 @@ def servers_all_gone(fleet, seconds=8):
 
 
 def server_replaced(fleet, server):
-    """A server leaves, and a new one with an empty disk takes its name and address."""
+    """Makes a server leave, and replaces it with an empty server that has the same name and
+    address."""
     primary = settle(fleet)
     start = time.monotonic()
     server.request("PUT", "/v1/agent/leave")

@@ -1,4 +1,4 @@
-"""Real Patroni, PostgreSQL, dnsmasq and PgBouncer around a cluster of servers."""
+"""Runs real Patroni, PostgreSQL, dnsmasq and PgBouncer processes against a test cluster."""
 import http.client
 import json
 import os
@@ -24,7 +24,7 @@ def pg_bin():
 
 
 def free_port(addresses):
-    """A port that is free on all of the addresses."""
+    """Returns a port that is free on all of the addresses."""
     for port in range(15432, 16432):
         sockets = []
         try:
@@ -42,7 +42,7 @@ def free_port(addresses):
 
 
 class Node:
-    """One Patroni with its PostgreSQL, talking to one server."""
+    """One Patroni instance and its PostgreSQL. Patroni talks to a single server."""
 
     def __init__(self, group, number, server):
         self.group = group
@@ -89,7 +89,7 @@ class Node:
         os.chmod(self.dir, 0o700)
         path = os.path.join(self.group.dir, self.name + ".yml")
         with open(path, "w", encoding="utf-8") as file:
-            json.dump(self.config(), file)  # JSON is YAML
+            json.dump(self.config(), file)  # JSON is valid YAML
         user = pwd.getpwnam("postgres")
         os.chown(self.dir, user.pw_uid, user.pw_gid)
         with open(self.log_path, "a", encoding="utf-8") as log:
@@ -100,7 +100,8 @@ class Node:
                 start_new_session=True)
 
     def postmaster(self):
-        """None when there is none: the file may tell of one that is dead, and whose number another process has."""
+        """Returns the postmaster's pid, or None if it is not running. The pid file may be stale and
+        its pid reused, so the process's working directory is checked too."""
         data = os.path.realpath(os.path.join(self.dir, "data"))
         try:
             with open(os.path.join(data, "postmaster.pid"), encoding="utf-8") as file:
@@ -110,7 +111,8 @@ class Node:
             return None
 
     def kill(self):
-        """kill -9 of Patroni and of every process of its PostgreSQL: the host is gone."""
+        """Simulates a host failure by sending SIGKILL to Patroni and all its PostgreSQL
+        processes."""
         postmaster = self.postmaster()
         if self.process is not None:
             self.process.kill()
@@ -147,7 +149,8 @@ class Node:
             connection.close()
 
     def has_synchronous_standby(self):
-        """Whether Patroni has recorded one. It does so one cycle after PostgreSQL, and promotes no other standby."""
+        """Returns whether Patroni has recorded a synchronous standby. Patroni records it one cycle
+        after PostgreSQL starts using it, and promotes only the recorded standby."""
         connection = http.client.HTTPConnection(self.address, REST_PORT, timeout=10)
         try:
             connection.request("GET", "/cluster")
@@ -166,7 +169,7 @@ class Node:
 
 
 class Group:
-    """Three Patroni nodes, each on another server, with dnsmasq and PgBouncer in front."""
+    """One Patroni node for each of the given servers, with dnsmasq and PgBouncer in front."""
 
     def __init__(self, cluster, servers, name_servers=None):
         self.cluster = cluster
@@ -238,13 +241,13 @@ logfile = %s/pgbouncer.log
             group="postgres", extra_groups=[], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL))
 
-    # --- looking ---
+    # --- inspection ---
 
     def live(self):
         return [node for node in self.nodes if node.process is not None]
 
     def primaries(self, seconds=3):
-        """Those that say so within so many seconds."""
+        """Returns the nodes that accept a connection within `seconds` and are not in recovery."""
         return [node for node in self.live() if node.is_primary(seconds)]
 
     def wait_primary(self, seconds, other_than=None):
@@ -254,7 +257,7 @@ logfile = %s/pgbouncer.log
         return wait_for("one primary", one, seconds)
 
     def wait_replicas(self, count, seconds):
-        """Until `count` members stream, one of them synchronously."""
+        """Waits until `count` replicas are streaming, one of them synchronously."""
         def streaming():
             primary = self.primaries()[0]
             with primary.connect() as connection, connection.cursor() as cursor:
@@ -264,8 +267,10 @@ logfile = %s/pgbouncer.log
         return wait_for("%d replicas" % count, streaming_or_false(streaming), seconds)
 
     def resolve(self, name="master.patroni.service.consul", server=None):
-        """Addresses that dnsmasq gives, or a server. The former asks all servers at once: else it stays with one that
-        has died while dig asks again, each time from another port."""
+        """Resolves a name through dnsmasq, or directly on `server`, and returns the addresses.
+
+        dnsmasq runs with --all-servers. Otherwise it would keep using a dead server, because dig
+        sends each retry from a new port."""
         at = ["@" + self.dns_address] if server is None else ["@" + server.address, "-p", str(DNS_PORT)]
         answer = subprocess.run(["dig", "+short", "+time=1", "+tries=3", *at, name],
                                 capture_output=True, text=True, check=False).stdout
@@ -291,7 +296,8 @@ def streaming_or_false(check):
 
 
 class Inserter:
-    """Inserts rising numbers through PgBouncer, and remembers what was acknowledged and when."""
+    """Inserts increasing numbers through PgBouncer, and records which were acknowledged and
+    when."""
 
     def __init__(self, group):
         import threading
@@ -330,13 +336,15 @@ class Inserter:
                 time.sleep(0.1)
 
     def wait_progress(self, seconds):
-        """Until an insert that begins now was acknowledged; returns how long it took."""
+        """Waits until an insert that starts after this call is acknowledged. Returns the seconds
+        waited."""
         before, start = len(self.acknowledged), time.monotonic()
         wait_for("an acknowledged insert", lambda: len(self.acknowledged) > before + 1, seconds)
         return time.monotonic() - start
 
     def check(self, node):
-        acknowledged = [number for number, _ in self.acknowledged]  # Before the table is read: inserts go on.
+        # Copy the list before reading the table, because inserts may still be running.
+        acknowledged = [number for number, _ in self.acknowledged]
         with node.connect(30) as connection, connection.cursor() as cursor:
             cursor.execute("SELECT number FROM acknowledged")
             present = {row[0] for row in cursor.fetchall()}

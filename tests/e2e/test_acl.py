@@ -1,4 +1,5 @@
-"""ACLs where the recorded scenarios do not reach: several servers, client agents, restarts, backups, and the policies of the docs."""
+"""Tests the ACL behavior that the recorded scenarios do not cover: multiple servers, client agents,
+restarts, backups, and the policies in the documentation."""
 import concurrent.futures
 import glob
 import json
@@ -29,7 +30,7 @@ def put(server, path, body=None, token=None):
 
 
 def grant(server, rules, **more):
-    """A new token with these rules; its secret."""
+    """Creates a token with these rules and returns its secret."""
     policy = put(server, "/v1/acl/policy", {"Name": "p" + os.urandom(6).hex(), "Rules": rules})
     return put(server, "/v1/acl/token", {"Policies": [{"ID": policy["ID"]}], **more})["SecretID"]
 
@@ -48,7 +49,7 @@ def lookup(server, name):
 
 
 def start_agent(cluster, tokens=None, **more):
-    """With the rights of its node, and no others."""
+    """Starts a client agent whose agent token has only its own node identity."""
     identity = {"NodeName": "agent-%d" % (100 + len(cluster.agents)), "Datacenter": "dc1"}
     own = put(cluster.servers[0], "/v1/acl/token", {"NodeIdentities": [identity]})["SecretID"]
     agent = cluster.start_agent(settings({"agent": own, **(tokens or {})}, **more))
@@ -79,10 +80,11 @@ def one():
 # --- every endpoint ---
 
 OPEN = r"/v1/(status/.*|(catalog|coordinate)/datacenters|acl/replication)"
-# They answer with what the caller may see.
+# These endpoints filter their results by the caller's permissions instead of denying the request.
 FILTERED = (r"GET /v1/(catalog/(?!gateway).*|health/.*|session/.*|coordinate/nodes|event/list|operator/journal|internal/ui/locks|agent/(members|services|checks)|query)"
             r"|\w+ /v1/query/|POST /v1/internal/acl/authorize")
-FOR_AGENTS = r"/v1/internal/(node/|service/|addresses|catalog|note|rights|dump/.*|nothing|acl/(policies|roles)/)"  # test_tls.py and test_rpc.py ask them on the server port.
+# These endpoints exist only on the server port, where test_tls.py and test_rpc.py test them.
+FOR_AGENTS = r"/v1/internal/(node/|service/|addresses|catalog|note|rights|dump/.*|nothing|acl/(policies|roles)/)"
 BODIES = {"/v1/catalog/register": {"Node": "new", "Address": "10.0.0.1"}, "/v1/catalog/deregister": {"Node": "hidden"},
           "/v1/agent/service/register": {"Name": "new"}, "/v1/agent/check/register": {"Name": "new", "TTL": "1h"},
           "/v1/agent/check/update/": {"Status": "passing"}, "/v1/coordinate/update": {"Node": "hidden", "Coord": {"Vec": [0] * 8}},
@@ -227,7 +229,7 @@ def test_what_an_agent_allows_without_servers(one):
     assert [[answer.result() for answer in row] for row in asked] == [[200, 403, 200], [403, 403, 200], [200, 200, 200]]
 
 
-# --- the policies of docs/how-to/security.md, each with exactly its rights ---
+# --- the policies in docs/how-to/security.md, each used without further permissions ---
 
 def test_patroni_fails_over_and_dns_follows(cluster):
     server = cluster.servers[0]

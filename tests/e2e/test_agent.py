@@ -1,4 +1,4 @@
-"""What the agent does beside the catalog: events on all servers, its log and its figures over HTTP, checks that run programs."""
+"""Tests agent features such as events, log streaming, metrics and health checks."""
 import json
 import os
 import re
@@ -52,7 +52,7 @@ def test_an_event_reaches_every_server_that_its_filters_name(cluster):
     put(third, "/v1/event/fire/last")
     for server in cluster.servers:
         wait_for("the last event at " + server.name, lambda: "last" in names(server), 60)
-    # Gossip may bring them in another order.
+    # Gossip may deliver the events out of order.
     wait_for("the first server's event", lambda: "node" in names(first), 60)
     wait_for("the second server's event", lambda: "blue" in names(second), 60)
     assert sorted(names(first)) == ["deploy", "last", "node"]
@@ -61,7 +61,8 @@ def test_an_event_reaches_every_server_that_its_filters_name(cluster):
 
 
 def test_who_changes_something_here_finds_it_in_the_catalog(cluster):
-    """As with Consul, whose Go client is tested that way. It used to be there after a while."""
+    """A change through the agent API is in the catalog by the time the request returns. Consul
+    behaves this way, and the tests of its Go client rely on it."""
     for turn in range(30):
         server = cluster.servers[turn % 3]
         name = "seen-%d" % turn
@@ -81,7 +82,8 @@ def test_who_changes_something_here_finds_it_in_the_catalog(cluster):
 
 @pytest.mark.parametrize("name", ["http://host/api", "a/./b", "../x"])
 def test_names_that_consul_redirects_can_be_asked_for(cluster, name):
-    """Such ids came in, but no path led to them: services and checks could never be deregistered."""
+    """Regression test: such ids could be registered, but URLs that contained them were redirected,
+    so the services and checks could never be deregistered."""
     server = cluster.servers[0]
     put(server, "/v1/agent/service/register", {"Name": name, "Check": {"TTL": "1h", "CheckID": name}})
     for path in (name, urllib.parse.quote(name, safe="")):
@@ -116,7 +118,7 @@ def test_a_server_that_was_away_hears_of_recent_events(cluster):
 
 
 def test_coordinates_of_all_nodes_come_by_themselves(cluster):
-    """From gossip's round trips; answers are sorted by them."""
+    """Agents compute their coordinates from gossip round-trip times, and ?near sorts by them."""
     def told():
         return {entry["Node"] for entry in cluster.servers[0].get_json("/v1/coordinate/nodes")}
     wait_for("all coordinates", lambda: told() == {server.name for server in cluster.servers}, 60)
@@ -129,7 +131,8 @@ def test_metrics_are_consuls_json_and_prometheus_text(cluster):
     server = cluster.servers[0]
 
     def interval():
-        """One with the request's time, in which all servers were there: one may have been away just now."""
+        """Returns the current metrics interval if it has timed a KV write and counts all servers as
+        alive. An earlier test may have just restarted a server."""
         server.put("some/key", b"value")
         shown = server.get_json("/v1/agent/metrics")
         gauges = {gauge["Name"]: gauge["Value"] for gauge in shown["Gauges"]}
@@ -146,8 +149,9 @@ def test_metrics_are_consuls_json_and_prometheus_text(cluster):
     assert server.get_json("/v1/agent/self")["Stats"]["raft"]["num_peers"] == "2"
 
     def page():
-        """One with the figures of DNS, which are told now and then only, beside those of a request and a write: what
-        has not happened for a minute is not told any more."""
+        """Returns the Prometheus response if it has the DNS metrics, which are updated only
+        periodically, and the metrics of a read and a write. The requests are repeated because
+        unused metrics expire after a minute."""
         server.put("some/key", b"value")
         server.get_json("/v1/kv/some/key")
         found = server.request("GET", "/v1/agent/metrics?format=prometheus")
@@ -169,11 +173,12 @@ def test_metrics_are_consuls_json_and_prometheus_text(cluster):
     assert values["consul_kvs_apply_count"] >= 1
     assert values["consul_raft_peers"] == 3
     assert any(name.startswith("consul_http_GET_v1_kv") for name in types)
-    assert "consul_dns_staleness" in types and "consul_dns_queries" not in types  # prefix_filter
+    # The prefix_filter setting hides all DNS metrics except the staleness.
+    assert "consul_dns_staleness" in types and "consul_dns_queries" not in types
 
 
 def read_until(client, text, wanted):
-    """`text` and what comes after it, until it has `wanted`."""
+    """Appends data from the socket to `text` until it contains `wanted`, and returns the result."""
     while wanted not in text:
         more = client.recv(4096)
         assert more, "the stream ended: %r" % text
@@ -182,7 +187,7 @@ def read_until(client, text, wanted):
 
 
 def follow(server, query):
-    """A connection on which /v1/agent/monitor answers, and what it has said."""
+    """Opens a /v1/agent/monitor stream. Returns the socket and the data received so far."""
     client = socket.create_connection((server.address, HTTP_PORT), timeout=60)
     client.sendall(b"GET /v1/agent/monitor%s HTTP/1.1\r\nHost: x\r\n\r\n" % query)
     text = read_until(client, b"", b"\r\n\r\n")
@@ -213,7 +218,7 @@ def test_a_script_check_reports_its_exit_status_and_ends_with_its_time(cluster):
         "warn": ["sh", "-c", "exit 1"],
         "bad": ["sh", "-c", "exit 2"],
         "gone": ["/nonexistent/program"],
-        # Its child belongs to the group that is killed.
+        # The timeout must kill the whole process group, including this child.
         "slow": ["sh", "-c", "sleep 600 & echo $! > %s; wait" % marker],
     }
     for name, args in scripts.items():
@@ -234,7 +239,8 @@ def test_a_script_check_reports_its_exit_status_and_ends_with_its_time(cluster):
     expect("slow", "critical", "Timed out (500ms) running check")
 
     def child():
-        """The last one's number, as soon as a script came that far in its time."""
+        """Returns the pid of the latest child. Raises an exception until a script has written the
+        file."""
         with open(marker, encoding="utf-8") as file:
             return int(file.read())
     wait_for("the script's child", child, 60)
@@ -253,7 +259,8 @@ def test_a_script_check_reports_its_exit_status_and_ends_with_its_time(cluster):
 
 
 def test_an_empty_list_of_words_does_not_hide_the_other_one(cluster):
-    """Symptom: which of Args and ScriptArgs counted went by their order, and an empty one was run: "out of memory"."""
+    """Regression test: the order of Args and ScriptArgs in the request decided which was used, and
+    running an empty list failed with "out of memory"."""
     server = cluster.servers[0]
     for name, words in (("both", {"Args": ["echo", "args"], "ScriptArgs": ["echo", "script"]}),
                         ("turned", {"ScriptArgs": ["echo", "script"], "Args": ["echo", "args"]}),
@@ -266,7 +273,7 @@ def test_an_empty_list_of_words_does_not_hide_the_other_one(cluster):
 
 def test_failures_warn_before_they_are_critical(cluster):
     server = cluster.servers[0]
-    # Nothing listens there.
+    # Nothing listens on this address.
     definition = {"ID": "flaky", "Name": "flaky", "TCP": "%s250:9" % cluster.network,
                   "Interval": "1s", "Status": "passing", "FailuresBeforeWarning": 1,
                   "FailuresBeforeCritical": 1000000}
@@ -331,7 +338,8 @@ def test_a_reload_by_signal_takes_checks_and_limits_of_the_new_configuration(clu
         json.dump(config, file)
     status, _, text = server.request("PUT", "/v1/agent/reload")
     assert status == 500 and b"Scripts are disabled on this agent" in text
-    assert check(server, "service:reloaded")["Status"] == "passing"  # all stays as it was
+    # A failed reload changes nothing.
+    assert check(server, "service:reloaded")["Status"] == "passing"
 
 
 def test_an_orderly_stop_ends_the_streams_of_the_log(cluster):
@@ -350,8 +358,8 @@ def test_an_orderly_stop_ends_the_streams_of_the_log(cluster):
 
 
 def test_what_a_client_said_of_a_ttl_check_outlives_a_restart_while_its_time_lasts():
-    """Symptom: after a restart services with TTL checks were critical until their clients came again, though the
-    time that these had promised was not over. With discard_check_output their outputs were kept all the same."""
+    """Regression test: after a restart, TTL checks were critical until their next update, even
+    though their TTL had not expired. Also, their output was kept despite discard_check_output."""
     with Cluster(size=1, extra={"discard_check_output": True}) as single:
         server = single.servers[0]
         single.wait_leader(60)
@@ -374,7 +382,7 @@ def test_what_a_client_said_of_a_ttl_check_outlives_a_restart_while_its_time_las
             one["CheckID"] == "long" and one["Status"] == "passing"
             for one in server.get_json("/v1/health/node/" + server.name)), 60)
 
-        # What is registered anew is told of anew.
+        # A check that is deregistered and registered again must not inherit the saved status.
         put(server, "/v1/agent/check/deregister/long")
         put(server, "/v1/agent/check/register", {"ID": "long", "Name": "long", "TTL": "1h"})
         server.stop()

@@ -1,4 +1,4 @@
-"""A real Prometheus watches servers that get into each kind of trouble of docs/how-to/alerts.yml."""
+"""Triggers each alert in docs/how-to/alerts.yml on a cluster that a real Prometheus monitors."""
 import contextlib
 import json
 import pathlib
@@ -16,7 +16,8 @@ DOCS = pathlib.Path(ROOT, "docs", "how-to")
 
 @contextlib.contextmanager
 def prometheus(cluster, folder):
-    """With the page's settings, but it looks more often, and no alert waits. Gives a function that asks it."""
+    """Runs Prometheus with the documented configuration, but with one-second intervals and without
+    the alerts' `for` delays. Yields a function that runs a query."""
     (folder / "alerts.yml").write_text(re.sub(r" +for: .*\n", "", (DOCS / "alerts.yml").read_text()))
     (folder / "prometheus.yml").write_text(blocks("how-to/monitoring.md")["prometheus.yml"].replace("10.0.0.", cluster.network) +
                                            "global: {scrape_interval: 1s, evaluation_interval: 1s}\n")

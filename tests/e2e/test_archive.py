@@ -1,4 +1,5 @@
-"""The whole state saved as an archive and restored on all servers, also while servers die."""
+"""Tests saving the state as a snapshot archive and restoring it, including when a server dies
+during the restore."""
 import base64
 import gzip
 import hashlib
@@ -20,9 +21,10 @@ def keys_of(server):
 
 def fill(server):
     for number in range(KEYS):
-        value = base64.b64encode(os.urandom(9000))  # several pieces of the log
+        # Large enough that a restore needs several log entries.
+        value = base64.b64encode(os.urandom(9000))
         server.store("k/%03d" % number, value)
-    # It depends neither on a server that is killed nor on how long all this takes.
+    # With a long TTL and no checks, the session survives both a killed server and a slow test.
     session = json.loads(server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2])["ID"]
     assert server.put("k/lock", b"held", "?acquire=" + session) is True
     status, _, _ = server.request(
@@ -49,14 +51,14 @@ def check_archive(data):
         digest, name = line.split("  ")
         assert hashlib.sha256(files[name]).hexdigest() == digest
     meta = json.loads(files["meta.json"])
-    assert meta["Version"] == 2  # Consul has another format under 1.
+    assert meta["Version"] == 2  # Version 1 is Consul's format, which differs.
     assert meta["Size"] == len(files["state.bin"])
     assert len(meta["Configuration"]["Servers"]) == 5
     return meta
 
 
 def background(function):
-    """Runs it in a thread; the list gets what it returns."""
+    """Runs `function` in a thread. Returns the thread and a list that will receive the result."""
     result = []
     thread = threading.Thread(target=lambda: result.append(function()))
     thread.start()
@@ -64,7 +66,7 @@ def background(function):
 
 
 def test_restore_gives_back_the_saved_state_on_all_servers_though_the_leader_dies_meanwhile():
-    # The restore waits for the next leader, longer than its election takes on a busy machine.
+    # Let the restore wait for a new leader for longer than an election takes on a busy machine.
     with Cluster(size=5, extra={"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "60s"}}) as cluster:
         leader = cluster.wait_leader()
         cluster.wait_members()
@@ -100,7 +102,7 @@ def test_restore_gives_back_the_saved_state_on_all_servers_though_the_leader_die
             nodes = [node["Node"] for node in server.get_json("/v1/catalog/nodes")]
             assert "other" not in nodes
         assert int(follower.request("GET", "/v1/kv/k/?recurse")[1]["X-Consul-Index"]) > index
-        # The session lives, and still holds its key.
+        # The session still exists and still holds its lock.
         assert follower.request("PUT", "/v1/session/renew/" + session)[0] == 200
         assert follower.get_json("/v1/kv/k/lock")[0]["Session"] == session
         assert follower.put("k/lock", b"", "?release=" + session) is True
@@ -113,12 +115,13 @@ def test_what_is_no_whole_archive_changes_nothing():
         data = server.request("GET", "/v1/snapshot")[2]
         assert server.put("k/a", b"2") is True
         flipped = bytearray(gzip.decompress(data))
-        flipped[3 * 512 + 100] ^= 1  # of state.bin: behind two headers and meta.json
+        # Corrupt a byte of state.bin, which follows two tar headers and meta.json.
+        flipped[3 * 512 + 100] ^= 1
         for body in (b"", b"garbage", data[:-200], gzip.compress(bytes(flipped))):
             status, _, text = server.request("PUT", "/v1/snapshot", body)
             assert status == 500 and text.startswith(b"failed to "), text
         assert keys_of(server) == {"k/a": b"2"}
-        # Restores end with what was saved, and the server goes on from there, restarts included.
+        # A valid restore brings back the saved state, and that state survives a restart.
         assert server.request("PUT", "/v1/snapshot", data)[0] == 200
         server.kill()
         server.start()
@@ -127,7 +130,7 @@ def test_what_is_no_whole_archive_changes_nothing():
 
 
 def with_version(data, version):
-    """The same archive, but for the version that its meta.json says."""
+    """Returns a copy of the archive with a different Version in meta.json."""
     files, packed = {}, io.BytesIO()
     with tarfile.open(fileobj=io.BytesIO(data), mode="r:gz") as archive:
         for name in archive.getnames():

@@ -1,4 +1,4 @@
-"""How a cluster begins: servers that start late, again, or do not belong to it."""
+"""Tests cluster bootstrap with servers that start late, restart or are misconfigured."""
 import time
 
 from cluster import Cluster, wait_for
@@ -12,7 +12,7 @@ def test_servers_that_start_late_and_again_form_one_cluster():
         time.sleep(2)
         second.start()
         time.sleep(1)
-        first.kill()  # Amid bootstrapping: it knows one other server by now.
+        first.kill()  # It is still bootstrapping, and knows one other server by now.
         first.start()
         time.sleep(3)
         wait_for("an answer", lambda: first.leader() is not None, 60)
@@ -41,7 +41,8 @@ def test_a_server_of_another_datacenter_is_named_once():
                     if "is in datacenter 'dc2', but" in line]
         wait_for("the complaint", lines, 60)
         time.sleep(6)
-        assert len(lines()) <= 3  # One for each address that it joins, and one for the port of the servers.
+        # Expect at most one line per joined address, and one for the server port.
+        assert len(lines()) <= 3
         cluster.servers[0].store("k", "v")
 
 

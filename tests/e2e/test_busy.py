@@ -1,4 +1,5 @@
-"""A healthy cluster refuses nothing, however its clients' requests fall into its turns."""
+"""Tests that a healthy cluster rejects no request, however the requests are spread over event loop
+iterations."""
 import concurrent.futures
 import json
 import os
@@ -14,7 +15,7 @@ ACL = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"initial_ma
 
 
 def round_of(name, session, mark):
-    """Request, body, and what its answer must contain."""
+    """Returns one round of steps, each (request, body, text that the response must contain)."""
     key, renewal = "/v1/kv/" + name, ("PUT /v1/session/renew/" + session, "", session)
     node = json.dumps({"Node": name, "Address": "10.0.0.1", "Service": {"Service": name, "Tags": [mark]}})
     return [("PUT %s?acquire=%s" % (key, session), mark, "true"), ("GET %s?raw" % key, "", mark), renewal,
@@ -26,7 +27,8 @@ def round_of(name, session, mark):
 
 
 def pipeline(number, server):
-    """Sends each round in one piece: the server begins a request while it answers the one before."""
+    """Sends each round in a single write, so the server starts a request while it is still
+    responding to the previous one."""
     session = json.loads(server.request("PUT", "/v1/session/create", '{"TTL": "600s", "Checks": []}')[2])["ID"]
     end = time.monotonic() + SECONDS
     with socket.create_connection((server.address, HTTP_PORT), 60) as connection, connection.makefile("rb") as answers:

@@ -1,5 +1,5 @@
-"""What the command line has beyond Consul 1.8's: the names of snapshots, what is in them, versions as JSON
-(docs/reference/compatibility.md). And what an interrupted one leaves."""
+"""Tests the commands and flags that Consul 1.8 lacks, such as snapshot file names, snapshot
+inspection and JSON output (docs/reference/compatibility.md). Also tests interrupted commands."""
 import gzip
 import json
 import os
@@ -21,7 +21,7 @@ KEYS = {
 def one_server():
     with Cluster(size=1) as cluster:
         server = cluster.wait_leader()
-        cluster.wait_members()  # What it registers of itself is counted.
+        cluster.wait_members()  # The tests count the server's own catalog entries.
         for key, size in KEYS.items():
             if key:
                 assert server.put(key.replace("ä", "%C3%A4"), b"x" * size)
@@ -50,7 +50,7 @@ def inspect(server, folder, *flags):
 
 @pytest.mark.parametrize("listed, name", [
     ("version,dc,node,status", "b-1.8.7-dc1-server-1-leader.tgz"),
-    ("status,node", "b-server-1-leader.tgz"),  # Always in the same order.
+    ("status,node", "b-server-1-leader.tgz"),  # The parts have a fixed order.
     ("dc,nosuch", "b-dc1.tgz"),
     ("", "b.tgz"),
 ])
@@ -75,7 +75,8 @@ def test_nothing_is_saved_under_a_name_that_is_not_known(server, tmp_path):
 
 
 def test_an_interrupted_save_leaves_no_file(tmp_path):
-    """What has come is in a file by then: all of it need not fit into memory."""
+    """The command streams the snapshot to a file, so that it need not fit into memory. An interrupt
+    must remove that file."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         address = "127.0.0.1:%d" % listener.getsockname()[1]
         with subprocess.Popen([BINARY, "snapshot", "save", "-http-addr", address, "b.tgz"],
@@ -105,7 +106,7 @@ def test_json_tells_the_types_and_their_sums(server, folder):
     assert sum(sums) == shown["TotalSize"] < shown["Meta"]["Size"]
     counts = {one["Name"]: one["Count"] for one in shown["Stats"]}
     assert counts["KVS"] == len(KEYS) - 1
-    assert counts["Register"] == 3  # the server: a node, a service, a check
+    assert counts["Register"] == 3  # the server's own node, service and check
     assert shown["StatsKV"] is None and shown["TotalSizeKV"] == 0
 
 
@@ -189,7 +190,7 @@ def test_every_command_and_group_has_help():
 
 
 def test_a_restore_brings_back_what_was_saved(server, tmp_path):
-    for index in range(20):  # Several pieces on their way.
+    for index in range(20):  # Make the archive large enough to be sent in several chunks.
         assert server.put("restored/%d" % index, os.urandom(100_000))
     expected = server.get_json("/v1/kv/restored/19")[0]["Value"]
     assert run(server, tmp_path, "snapshot", "save", "b.tgz").returncode == 0
@@ -223,7 +224,7 @@ def test_bash_completes_commands_and_options(words, expected, tmp_path):
 
 
 def test_an_installation_brings_manual_page_and_completion(tmp_path):
-    """From the build that the program under test is in."""
+    """Installs from the build directory that contains the program under test."""
     build = os.path.dirname(os.path.realpath(BINARY))
     subprocess.run(["cmake", "--install", build], env=dict(os.environ, DESTDIR=str(tmp_path)),
                    stdout=subprocess.DEVNULL, timeout=60, check=True)

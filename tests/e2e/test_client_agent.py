@@ -1,4 +1,4 @@
-"""Client agents: what a program on their host asks them is answered as by a server, whatever happens to the servers."""
+"""Tests that a client agent responds as a server does, including while servers fail."""
 import json
 import os
 import socket
@@ -39,7 +39,7 @@ def put(server, path, body=None):
 
 
 def in_use(cluster, agent):
-    """The server that the agent hands its requests on to."""
+    """Returns the server to which the agent currently forwards requests."""
     name = json.loads(agent.request("GET", "/v1/agent/self")[2])["Stats"]["consul"]["server_in_use"]
     return next(server for server in cluster.servers if server.name == name)
 
@@ -83,8 +83,9 @@ def test_services_are_registered_with_the_agents_node(cluster, agent):
 
 
 def test_a_dying_server_costs_no_read(cluster, agent):
-    """Requests go on, one after the other, while the server that they are handed on to is killed, and then the leader. Only
-    of the write that it had taken nobody knows whether it was done."""
+    """Sends sequential requests while first the agent's server and then the leader is killed. No
+    read may fail. Only a write that was in flight on the killed server may have an unknown
+    outcome."""
     failures, unknown, done, stop = [], [], [0], threading.Event()
 
     def ask():
@@ -123,7 +124,8 @@ def test_a_blocking_query_moves_on_to_another_server(cluster, agent):
     thread = threading.Thread(
         target=lambda: seen.append(agent.request("GET", "/v1/kv/watched?wait=60s&index=" + index, timeout=90)))
     thread.start()
-    time.sleep(0.5)  # for it to wait there; else the test sees less, but does not fail
+    # Let the query start blocking. If this is too short, the test is weaker but still passes.
+    time.sleep(0.5)
     in_use(cluster, agent).kill()
     cluster.agents[1].store("watched", "2")
     thread.join()
@@ -153,7 +155,7 @@ def test_a_killed_agent_knows_its_services_again(cluster, agent):
     put(agent, "/v1/agent/check/pass/service:kept")
     session = json.loads(put(agent, "/v1/session/create", {"TTL": "60s", "Checks": []}))["ID"]
     agent.kill()
-    for folder in ("services", "checks"):  # A file that a crash of the machine has torn.
+    for folder in ("services", "checks"):  # Simulate files that a machine crash left half-written.
         with open(os.path.join(agent.data_dir, folder, "torn"), "w", encoding="utf-8") as file:
             file.write("{\"Name\": \"to")
     agent.start()
@@ -165,8 +167,8 @@ def test_a_killed_agent_knows_its_services_again(cluster, agent):
 
 
 def test_it_starts_at_once(cluster, agent):
-    """Its clients are without DNS and locks for as long as that takes. Time in which others had the processor does not
-    count."""
+    """Startup must be fast, because local clients have no DNS or locks until it finishes. Time
+    spent waiting for a CPU is subtracted."""
     best = 60
     for _ in range(5):
         agent.kill()
@@ -204,7 +206,8 @@ def test_only_who_leaves_is_gone(cluster):
 
 
 def test_connections_to_the_server_port_leave_from_bind_addr():
-    """The servers admit only the members' addresses. Left alone, the kernel would choose 127.0.0.1."""
+    """The servers accept only the members' addresses. Without an explicit bind, the kernel would
+    choose 127.0.0.1 as the source."""
     cluster = Cluster(size=3, extra=dict(PATIENT))
     cluster.extra["rpc_allowed_cidrs"] = [cluster.network + "0/24"]
     with cluster:

@@ -1,4 +1,5 @@
-"""DNS on a client agent: answered from memory, as fresh as on a server, and still there when no server is."""
+"""Tests DNS on a client agent. The agent responds from memory, stays as current as a server, and
+keeps responding when all servers are down."""
 import json
 import os
 import threading
@@ -39,14 +40,15 @@ def ask(agent, name, kind="A", seconds=15):
 
 
 def answers(agent, name, kind="A", seconds=15):
-    """The data of the answer section, sorted; the code's name if there is none."""
+    """Returns the sorted data of the answer section, or the name of the response code if the
+    section is empty."""
     answer = ask(agent, name, kind, seconds)
     data = sorted(item.to_text() for records in answer.answer for item in records)
     return data or dns.rcode.to_text(answer.rcode())
 
 
 def wait_serving(agent):
-    """Until its socket is open: what is asked before gets no answer at all."""
+    """Waits until the agent responds to DNS. Queries sent before its socket is open are lost."""
     def serves():
         try:
             return ask(agent, "0a000001.addr.consul", seconds=0.2)
@@ -75,7 +77,8 @@ def test_it_answers_as_a_server(cluster, agent):
                        ("nobody.service.consul", "A"), ("nobody.node.consul", "A"), ("consul", "NS"),
                        ("0a010001.addr.dc1.consul", "A"), ("2.0.1.10.in-addr.arpa", "PTR"),
                        (agent.name + ".node.dc1.consul", "A"), ("patroni.service.other.consul", "A")):
-        for _ in range(2):  # the first time it is fetched
+        # The first query fetches the entry from a server; the second uses the mirror.
+        for _ in range(2):
             assert answers(agent, name, kind) == answers(server, name, kind), (name, kind)
         own, other = ask(agent, name, kind), ask(server, name, kind)
         assert own.flags == other.flags and len(own.additional) == len(other.additional), (name, kind)
@@ -93,14 +96,15 @@ def test_a_failover_is_seen_within_milliseconds(cluster, agent):
         while answers(agent, MASTER) != [address]:
             assert time.monotonic() < begin + 10
         delays.append(time.monotonic() - begin)
-        time.sleep(0.11)  # what changes more than ten times a second is followed ten times a second
+        time.sleep(0.11)  # the agent updates a mirror entry at most ten times per second
     delays.sort()
     print("ms until the new address is told: median %.1f, most %.1f" % (delays[20] * 1e3, delays[-1] * 1e3))
     assert delays[20] < 0.05
 
 
 def test_it_goes_on_without_servers(cluster, agent):
-    """One server after the other is killed while a client asks; then the agent is, too."""
+    """DNS keeps returning the primary while the servers are killed one by one, and after the agent
+    itself is killed and restarted."""
     server = cluster.servers[0]
     register(server, "db1", "10.3.0.1")
     wait_for("the answer", lambda: answers(agent, MASTER) == ["10.3.0.1"], 10)
@@ -132,7 +136,8 @@ def test_it_goes_on_without_servers(cluster, agent):
     wait_serving(agent)
     assert answers(agent, MASTER) == ["10.3.0.1"]
     assert answers(agent, "never.service.consul") == "SERVFAIL"
-    # All servers come back, and a failover happens while they do: nobody is never the answer.
+    # The servers return and a failover happens. DNS must return the old or the new primary
+    # throughout, never an empty response.
     for one in cluster.servers:
         one.process = None
         one.start()
@@ -144,7 +149,7 @@ def test_it_goes_on_without_servers(cluster, agent):
 
 
 def test_a_damaged_file_is_no_obstacle(cluster, agent):
-    """Of the files that tell DNS after a restart what it knew before."""
+    """Damages the files in which the agent saves its DNS mirror for a restart."""
     folder = agent.data_dir + "/dns/"
     register(cluster.servers[0], "db1", "10.4.0.1")
     wait_for("the answer", lambda: answers(agent, MASTER) == ["10.4.0.1"], 30)
@@ -162,7 +167,8 @@ def test_a_damaged_file_is_no_obstacle(cluster, agent):
 
 
 def test_the_leader_is_asked_where_that_is_wanted(cluster, agent):  # pylint: disable=unused-argument
-    """allow_stale false: an answer is never older than its question; without a leader there is none."""
+    """With allow_stale disabled, a response reflects every write that preceded the query. Without a
+    leader, the query fails."""
     strict = cluster.start_agent({"dns_config": {"allow_stale": False}})
     wait_serving(strict)
     for number in range(30):
@@ -172,6 +178,7 @@ def test_the_leader_is_asked_where_that_is_wanted(cluster, agent):  # pylint: di
     wait_for("the other agent", lambda: answers(agent, MASTER) == [address], 10)
     for one in cluster.servers[1:]:
         one.kill()
-    # The last server may lead for a moment longer, and then waits for another one.
+    # The remaining server may stay leader briefly. After that, the query waits for a new leader
+    # before it fails.
     wait_for("SERVFAIL", lambda: answers(strict, MASTER, seconds=60) == "SERVFAIL", 60)
     assert answers(agent, MASTER) == [address]

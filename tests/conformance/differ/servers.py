@@ -1,4 +1,5 @@
-"""The two servers that are compared: started on loopback addresses of their own, asked, cleaned up."""
+"""Starts the two servers under comparison on separate loopback addresses, sends them requests and
+cleans up."""
 import concurrent.futures
 import contextlib
 import gzip
@@ -20,7 +21,7 @@ import sequences
 WAIT_SECONDS = 30
 DNS_PORT = 8600
 ANSWER_SECONDS = 10
-JOIN_SECONDS = 0.3  # within which a query that was woken has answered
+JOIN_SECONDS = 0.3  # time allowed for a woken blocking query to respond
 WAITING_MAX = 64
 
 
@@ -38,7 +39,8 @@ def free_address():
 
 
 def is_consul(path):
-    """Whether that is a real one: Proconsul goes by the same name."""
+    """Returns whether the binary is HashiCorp Consul. Proconsul can be installed under the same
+    name."""
     try:
         said = subprocess.run([path, "version"], stdout=subprocess.PIPE, timeout=20, check=True).stdout
     except (OSError, subprocess.SubprocessError):
@@ -51,7 +53,7 @@ def quoted(text):
 
 
 class Ended(Exception):
-    """A server ended by itself."""
+    """A server exited unexpectedly."""
 
 
 class Server:
@@ -70,7 +72,7 @@ class Server:
                                             stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def anew(self):
-        """Without whatever it had stored."""
+        """Starts the server again with an empty data directory."""
         shutil.rmtree(os.path.join(self.folder, "data"), ignore_errors=True)
         self.start()
         self.wait()
@@ -81,7 +83,7 @@ class Server:
         return next((line for line in lines if line.startswith("panic:")), (lines or [""])[-1])
 
     def configure(self, settings):
-        """Writes its configuration; a running one reads it again when it is told to."""
+        """Writes the configuration file. A running server needs a reload to apply it."""
         with open(self.config, "w", encoding="utf-8") as file:
             json.dump({"server": True, "bootstrap": True, "node_name": "node1",
                        "bind_addr": self.address, "client_addr": self.address,
@@ -126,7 +128,8 @@ class Server:
             connection.close()
 
     def run(self, steps, prefix):
-        """What it answers to the steps; leaves nothing behind."""
+        """Runs the steps, removes the data that they created, and returns the normalized
+        responses."""
         names = normalise.Names([(prefix, "P"), (self.address, "ADDR")])
         captured = {}
         waiting = {}
@@ -153,7 +156,8 @@ class Server:
 
         def remember(name, where, value):
             captured[name] = value
-            if len(value) > 1 and not where.startswith("header:"):  # It comes back in texts.
+            # The value may reappear in error messages.
+            if len(value) > 1 and not where.startswith("header:"):
                 names.replaced.append((value, "CAPTURED"))
 
         answers = []
@@ -180,7 +184,7 @@ class Server:
         return answers
 
     def clean(self, prefix):
-        """Removes what the steps made."""
+        """Removes the data that the steps created."""
         self.ask("DELETE", "/v1/kv/%s?recurse" % prefix, None)
         self.ask("DELETE", "/v1/kv/?recurse", None)
         self.ask("PUT", "/v1/operator/autopilot/configuration", b"{}")
@@ -202,7 +206,8 @@ class Server:
 
 
 def woken(before, future, deadline):
-    """What a waiting query answered, if that is another body than before; None: nothing new."""
+    """Returns a blocking query's response if it arrives by `deadline` with a body other than
+    `before`, and None otherwise."""
     try:
         found = future.result(max(0.01, deadline - time.monotonic())) if future else None
         return found if found and found[2] != before else None
@@ -211,7 +216,8 @@ def woken(before, future, deadline):
 
 
 def capture(raw, headers, where):
-    """`json:0.ModifyIndex` or `header:X-Consul-Index` of an answer, "0" where there is none."""
+    """Extracts a value such as `json:0.ModifyIndex` or `header:X-Consul-Index` from a response.
+    Returns "0" if the value is missing."""
     if where.startswith("header:"):
         return headers.get(where.partition(":")[2]) or "0"
     try:
@@ -225,7 +231,7 @@ def capture(raw, headers, where):
 
 @contextlib.contextmanager
 def pair(ours, theirs, settings=None, dns=False):
-    """Proconsul and Consul, started with these settings; stopped and removed at the end."""
+    """Starts Proconsul and Consul with `settings`. On exit, stops both and removes their files."""
     folder = tempfile.mkdtemp(prefix="differ-")
     started = []
     try:

@@ -1,9 +1,11 @@
-"""A failing sequence made as short as it can be: first fewer steps, then simpler ones."""
+"""Shrinks a failing sequence, first by removing steps and then by simplifying the remaining
+ones."""
 import copy
 
 
 def fewer(steps, fails):
-    """Zeller's ddmin. `fails` tells whether a sequence still shows the difference."""
+    """Removes steps with Zeller's ddmin algorithm. `fails` returns whether a sequence still shows
+    the difference."""
     chunks = 2
     while len(steps) > 1:
         size = max(1, len(steps) // chunks)
@@ -20,7 +22,7 @@ def fewer(steps, fails):
 
 
 def without(value):
-    """The value with one thing less, in all ways."""
+    """Yields every variant of a JSON value that has one member or element removed, at any depth."""
     if isinstance(value, dict):
         for key in value:
             yield {name: one for name, one in value.items() if name != key}
@@ -34,7 +36,8 @@ def without(value):
 
 
 def simpler(step):
-    """One step with a parameter, or a part of its document, less."""
+    """Yields every variant of a step that has one parameter, header or part of its JSON body
+    removed."""
     for number in range(len(step.get("params", []))):
         smaller = copy.deepcopy(step)
         del smaller["params"][number]
@@ -48,7 +51,7 @@ def simpler(step):
 
 
 def shrink(steps, fails, tries=150):
-    """The shortest that was found within so many tries."""
+    """Returns the shortest failing sequence found within `tries` attempts."""
     left = [tries]
 
     def bounded(candidate):

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""The differ's own parts, without servers: what it takes for equal, and what it makes of a failure."""
+"""Unit tests for the differ's normalization, shrinking and request generation. No server is
+started."""
 import os
 import random
 import sys

@@ -1,14 +1,17 @@
-"""Sequences about indexes: what X-Consul-Index says after writes, deletions and refusals, and which
-blocking queries a write wakes. All indexes are compared, by rank, not only those of keys. A step with
-`start` asks in the background, one with `join` tells what came of it within a moment. And sequences in
-which time passes: TTL checks that expire, sessions that depend on them, lock-delays."""
+"""Generates sequences that test indexes, blocking queries and expiry.
+
+The index sequences check X-Consul-Index after writes, deletions and rejected requests. They compare
+the ranks of all indexes, not only those of keys. The blocking sequences check which queries a write
+wakes: a step with `start` sends a query in the background, and a step with `join` waits briefly for
+its response. The expiry sequences let time pass to test TTL checks, the sessions that depend on
+them, and lock-delays."""
 import sequences
 
 NODES = ["${p}n1", "${p}n2"]
 SERVICES = ["${p}web", "${p}db"]
 STATUSES = ["passing", "warning", "critical"]
-MOMENT_SECONDS = 0.1  # until a query waits
-WAIT = "3s"  # longer than any join
+MOMENT_SECONDS = 0.1  # time for a query to start blocking
+WAIT = "3s"  # longer than any join step waits
 
 
 class Maker(sequences.Maker):
@@ -33,13 +36,16 @@ class Maker(sequences.Maker):
         return "/v1/kv/${p}" + self.pick(["a", "b", "a/b", "a/c/d"])
 
     def instance(self):
-        """An id stands for one name: see docs/reference/compatibility.md for what a renamed one does."""
+        """Returns a service instance. An id always has the same service name, because the products
+        handle renames differently (docs/reference/compatibility.md)."""
         service = self.pick(SERVICES)
         return {"ID": service + self.pick(["", "-2"]), "Service": service,
                 "Port": self.pick([80, 81]), "Tags": self.pick([["a"], [], ["b", "a"]])}
 
     def check(self):
-        """Never the same twice, and never another's: see docs/reference/compatibility.md."""
+        """Returns a check with a unique output. The sequences never register an identical check
+        twice or move a check to another service, because the products differ there
+        (docs/reference/compatibility.md)."""
         return {"CheckID": self.pick(["${p}c", "${p}d"]), "Name": "c", "Status": self.pick(STATUSES),
                 "Output": self.name("o")}
 
@@ -98,20 +104,22 @@ class Maker(sequences.Maker):
             {"Check": {"Verb": "delete", "Check": {"Node": node, "CheckID": "${p}c"}}}])
 
 
-# Before any service has ever gone, names that are not there have another index.
+# Start by deleting a service. Until the first deletion, unknown service names have a different
+# index.
 GONE = [{"method": "PUT", "path": "/v1/catalog/register", "json": {
     "Node": "${p}n0", "Address": "10.0.0.1", "Service": {"Service": "${p}gone"}}},
         {"method": "PUT", "path": "/v1/catalog/deregister", "json": {"Node": "${p}n0"}}]
 
 
 def indexes(random, length):
-    """Writes, and readings of what they may have moved."""
+    """Returns a random mix of writes and reads."""
     maker = Maker(random)
     return GONE + [maker.write() if maker.chance(0.5) else maker.read() for _ in range(length)]
 
 
 def blocking(random, length):
-    """Some data, then again and again: a few queries that wait, one write, and who woke."""
+    """Writes initial data, then repeats these steps: start a few blocking queries, make one write,
+    and record which queries woke."""
     maker = Maker(random)
     steps = GONE + [maker.write() for _ in range(length // 3)]
     for _ in range(length // 6):
@@ -128,15 +136,15 @@ def blocking(random, length):
     return steps
 
 
-SYNCED_SECONDS = 0.5  # until the catalog has what the agent was told
-EXPIRED_SECONDS = 1.7  # until a TTL of 1 s is over, and the catalog has that
+SYNCED_SECONDS = 0.5  # time for the agent to sync a change to the catalog
+EXPIRED_SECONDS = 1.7  # time for a 1 s TTL to expire and reach the catalog
 
 
 class Expiry(Maker):
     CHECKS = ["${p}c1", "${p}c2"]
 
     def told(self):
-        """Something that the agent is told."""
+        """Returns a request that changes one of the agent's services or checks."""
         check = self.pick(self.CHECKS)
         register = {"ID": check, "Name": "c", "TTL": self.pick(["1s", "1s", "1h"])}
         if self.chance(0.4):
@@ -176,7 +184,8 @@ class Expiry(Maker):
 
 
 def expiry(random, length):
-    """The agent is told something, locks are taken, a second passes, and all is looked at."""
+    """Repeats these steps: change the agent's services and checks, take locks, usually let the TTLs
+    expire, and read the resulting state."""
     maker = Expiry(random)
     steps = []
     for _ in range(length // 8):

@@ -1,6 +1,8 @@
-"""Answers made comparable. One answer becomes a summary: what does not depend on chance (`shape`), and
-the sets of records. Servers shuffle records and, where an answer is cut, choose which are told; so where
-two answers differ more are fetched, until what each server can answer is known well enough."""
+"""Compares the DNS responses of two servers.
+
+Each response is reduced to a summary: its deterministic parts (`shape`) and its sets of records.
+Servers shuffle records and pick a random subset when they truncate. So if two responses differ, the
+query is repeated until the set of records that each server can return is known."""
 import re
 
 import dns.edns
@@ -9,7 +11,7 @@ import dns.flags
 import dns.message
 import dns.rdatatype
 
-# Client subnets are compared as bytes: dnspython refuses some that both servers echo.
+# Compare EDNS client subnets as bytes, because dnspython rejects some that both servers echo.
 dns.edns.register_type(dns.edns.GenericOption, dns.edns.OptionType.ECS)
 
 SERIAL = re.compile(r"^(\S+ \d+ SOA \S+ \S+) \d+ ")
@@ -33,7 +35,7 @@ def record(rrset, masks):
 
 
 def types_in_order(records):
-    """The types of records, as far as their order is not chance: a chain begins with its alias."""
+    """Returns the record types in sorted order, except that a leading CNAME stays first."""
     types = [text.split(" ")[2] for text in records]
     return types[:1] + sorted(types[1:]) if types[:1] == ["CNAME"] else sorted(types)
 
@@ -44,7 +46,8 @@ def target_of(text):
 
 
 def summary(data, masks=()):
-    """{"shape": ..., "records": {section: [text]}, "size": n}; for no answer {"shape": "silence"}."""
+    """Summarizes a response as {"shape": ..., "records": {section: [text]}, "size": n}. If `data`
+    is None (no response), the shape is {"silence": True}."""
     if data is None:
         return {"shape": {"silence": True}, "records": {}, "size": 0}
     if len(data) < 12:
@@ -70,7 +73,7 @@ def summary(data, masks=()):
     if message.edns >= 0:
         shape["opt"] = {"size": message.payload, "flags": message.ednsflags, "version": message.edns,
                         "options": [[int(option.otype), option.to_wire().hex()] for option in message.options]}
-    # Additional records stand in the order of what they belong to.
+    # Additional address records must be in the same order as the SRV records that point to them.
     targets = [target_of(text) for text in records["answer"]]
     owners = [text.split(" ")[0] for text in records["additional"] if " A" in text]
     places = [targets.index(owner) if owner in targets else -1 for owner in owners]
@@ -86,7 +89,8 @@ def rank(key):
 
 
 def first_difference(one, other, path=""):
-    """(path, one's, other's) of two documents, what tells most first; None: equal."""
+    """Returns the most significant difference between two documents as (path, value in `one`, value
+    in `other`), or None if they are equal."""
     if isinstance(one, dict) and isinstance(other, dict):
         for key in sorted(set(one) | set(other), key=rank):
             found = first_difference(one.get(key), other.get(key), "%s.%s" % (path, key))
@@ -97,13 +101,13 @@ def first_difference(one, other, path=""):
 
 
 def same_at_once(one, other):
-    """Whether two answers are equal but for the order of their records."""
+    """Returns whether two summaries are equal apart from the order of their records."""
     return one["shape"] == other["shape"] and set(one["records"]) == set(other["records"]) and \
         all(sorted(records) == sorted(other["records"][name]) for name, records in one["records"].items())
 
 
 class Profile:
-    """What a server was seen to answer to one question."""
+    """The shapes, records and sizes of all responses that one server has given to one query."""
 
     def __init__(self):
         self.shapes = {}
@@ -111,7 +115,7 @@ class Profile:
         self.sizes = set()
 
     def add(self, one):
-        """Takes one answer in; whether it told anything new."""
+        """Adds a response's summary. Returns whether it had a new shape or record."""
         before = self.known()
         self.shapes[repr(sorted(one["shape"].items()))] = one["shape"]
         self.sizes.add(one["size"])
@@ -123,7 +127,8 @@ class Profile:
         return len(self.shapes) + sum(len(records) for records in self.records.values())
 
     def differs(self, other):
-        """The first difference; None: each shape and record of one was seen of the other, too."""
+        """Returns the first difference, or None if the profiles share a shape and have the same
+        records."""
         common = set(self.shapes) & set(other.shapes)
         if not common:
             mine, theirs = [profile.shapes[min(profile.shapes)] for profile in (self, other)]
@@ -141,12 +146,15 @@ class Profile:
 
 
 SILENCE = repr([("silence", True)])
-ROUNDS = (1, 4, 16, 64, 120)  # questions more, as long as there is a difference
+# Number of queries in each round; rounds continue while a difference remains.
+ROUNDS = (1, 4, 16, 64, 120)
 
 
 def compare(ask_ours, ask_theirs, masks_ours=(), masks_theirs=(), sizes=True):
-    """(first difference and the size of their largest answer, or None; how often it was asked). The two
-    ask and return bytes or None."""
+    """Repeats a query on both servers. The two `ask_` functions send it and return bytes or None.
+
+    Returns (difference, number of times the query was sent). The difference is None or (path,
+    Proconsul's value, Consul's value, size of Consul's largest response)."""
     ours, theirs = Profile(), Profile()
     asked = 0
     found = None
@@ -164,8 +172,8 @@ def compare(ask_ours, ask_theirs, masks_ours=(), masks_theirs=(), sizes=True):
             if found is not None and SILENCE in theirs.shapes and len(theirs.shapes) > 1:
                 found = (".silence", sorted(ours.shapes)[:1], None)
             if found is None or asked > 1:
-                break  # To wait for nothing takes long.
+                break  # Stop early, because each unanswered query costs a full timeout.
         found = ours.differs(theirs) or (ours.sizes_differ(theirs) if sizes else None)
         if found is None or (asked > (30 if found[0].startswith(".records") else 1) and not news):
-            break  # Equal, or nothing new comes to light.
+            break  # The profiles are equal, or more queries reveal nothing new.
     return found and found + (max(theirs.sizes),), asked

@@ -1,15 +1,14 @@
-"""Questions as bytes. A question is a document, so that it can be stored and made simpler:
+"""Encodes DNS queries. A query is a JSON document, so that it can be saved and shrunk:
 
-    name    text, labels apart by dots; any byte of a label as \\DDD
-    type, class, id, flags (the header's second 16 bits), opcode
-    counts  the four counts of the header, where they are to differ from what follows
-    edns    {"size", "version", "do", "options": [[code, hex], ...], "again": the same once more,
-            "other": the members of a second OPT record, "owner": its name, else the root}
-    more    further questions, each [name, type, class]
-    tail    bytes in hex that follow
-    raw     all bytes in hex; everything else is ignored
-    tcp     true: over TCP
-"""
+    name    dot-separated labels; \\DDD stands for any byte
+    type, class, id, opcode, flags (the second 16 bits of the header)
+    counts  the header's four counts, to make them disagree with the content
+    edns    {"size", "version", "do", "options": [[code, hex], ...], "again": repeat the record,
+            "other": the members of a second OPT record, "owner": the name (default: the root)}
+    more    additional questions, each [name, type, class]
+    tail    trailing bytes, in hex
+    raw     the whole message, in hex; overrides all of the above
+    tcp     true to send the query over TCP"""
 import re
 
 QUERY_ID = 0x1234
@@ -18,7 +17,7 @@ ESCAPE = re.compile(r"\\(\d{3})|(.)", re.S)
 
 
 def labels(text):
-    """The labels of a name's text, as bytes."""
+    """Splits a name in presentation format into its labels, as bytes."""
     out, label = [], bytearray()
     for number, char in ESCAPE.findall(text):
         if char == ".":
@@ -30,7 +29,7 @@ def labels(text):
 
 
 def text(data):
-    """A label's text."""
+    """Returns a label in presentation format."""
     return "".join(chr(byte) if 0x20 < byte < 0x7f and byte not in b".\\" else "\\%03d" % byte
                    for byte in data)
 
@@ -72,7 +71,7 @@ def encode(question):
 
 
 def can_encode(question):
-    """A question that was made smaller may have lost what it needs."""
+    """Returns whether a query can be encoded. Shrinking may have removed a required part."""
     try:
         encode(question)
         return True

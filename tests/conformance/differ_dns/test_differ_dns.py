@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""The parts of the tester for DNS, without servers: what it takes for equal, and what it asks."""
+"""Unit tests for the DNS differ's comparison and query generation. No server is started."""
 import json
 import os
 import random
@@ -21,7 +21,7 @@ import worlds  # noqa: E402
 
 
 def answer(*records, name="web.service.consul.", flags=dns.flags.AA, rcode=0, additional=(), size=None):
-    """An answer's bytes; a record is (type, data) or (type, data, TTL)."""
+    """Encodes a DNS response. Each record is (type, data) or (type, data, TTL)."""
     message = dns.message.make_response(dns.message.make_query(name, "A", use_edns=size is not None, payload=size))
     message.id = packets.QUERY_ID
     message.flags |= flags
@@ -34,7 +34,7 @@ def answer(*records, name="web.service.consul.", flags=dns.flags.AA, rcode=0, ad
 
 
 def same(ours, theirs):
-    """Whether two servers with these answers, told in turn, are taken for equal."""
+    """Returns whether two servers that cycle through these responses are considered equal."""
     turns = [iter(side * 500) for side in (ours, theirs)]
     found, _ = compare.compare(*[lambda turn=turn: next(turn) for turn in turns])
     return found is None

@@ -1,4 +1,4 @@
-"""A recursor that knows an answer to every question: which, its name decides."""
+"""A fake recursor that answers every query. A hash of the name selects the response."""
 import socket
 import threading
 import zlib
@@ -25,7 +25,7 @@ RCODES = [dns.rcode.NOERROR] * 6 + [dns.rcode.NXDOMAIN, dns.rcode.SERVFAIL]
 
 
 def answer(data):
-    """What it says to a message; None: nothing."""
+    """Returns the response to a query, or None if the query is malformed."""
     try:
         question = dns.message.from_wire(data, ignore_trailing=True)
         response = dns.message.make_response(question, recursion_available=True)
@@ -42,7 +42,7 @@ def answer(data):
 
 
 class Upstream:
-    """Runs until it is closed."""
+    """Serves DNS over UDP and TCP until close() is called."""
 
     def __init__(self):
         address = servers.free_address()

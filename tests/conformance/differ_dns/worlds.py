@@ -1,4 +1,4 @@
-"""What is registered, how the servers are set, and what is asked: random, by seed."""
+"""Generates random server settings, catalogs and DNS queries from a seed."""
 import ipaddress
 
 import packets
@@ -37,10 +37,10 @@ def chance(source, part):
     return source.random() < part
 
 
-# --- settings: what a reload does not change ---
+# --- settings ---
 
 def settings(source):
-    """Members of the configuration that servers are started with."""
+    """Returns random values for the settings that a reload cannot change."""
     out = {"datacenter": source.choice(["dc1", "dc1", "dc1", "My-DC_2", "node", "service", "consul"])}
     if chance(source, 0.4):
         out["domain"] = source.choice(["consul.", "Consul", "example.com", "a.b.c.", "dc1.consul", "service",
@@ -55,15 +55,15 @@ def settings(source):
     if chance(source, 0.3):
         out["node_meta"] = {"rack": "r1", "rfc1035-own": "text"}
     if chance(source, 0.2):
-        # The address of "one" is known later; nobody listens at the other.
+        # "one" is later replaced by the fake recursor's address. Nothing listens on 127.0.0.1:9.
         out["recursors"] = source.choice([["one"], ["one"], ["127.0.0.1:9", "one"], ["one 127.0.0.1:9"]])
     if not out.get("domain", "consul").strip("."):
-        out.pop("recursors", None)  # Consul then forwards every question.
+        out.pop("recursors", None)  # With the root as its domain, Consul would forward every query.
     return out
 
 
 def dns_config(source):
-    """What a reload changes."""
+    """Returns a random dns_config, which a reload can change."""
     out = {}
 
     def maybe(part, name, values):
@@ -92,7 +92,8 @@ def dns_config(source):
 # --- the catalog ---
 
 def address(source, catalog):
-    """Mostly one that is an address, now and then a name of ours or of others, or nonsense."""
+    """Returns a value for an Address field: usually an IP address, sometimes a name inside or
+    outside the Consul domain, or an invalid string."""
     draw = source.random()
     if draw < 0.72:
         return source.choice(IPS)
@@ -114,7 +115,7 @@ def tagged(source, catalog):
 def node(source, catalog, name):
     out = {"Node": name, "Address": address(source, catalog) if chance(source, 0.97) else ""}
     if chance(source, 0.3):
-        # Addresses only: Consul mistakes host names here.
+        # Use only IP addresses, because Consul mishandles host names in a node's tagged addresses.
         out["TaggedAddresses"] = {tag: source.choice(IPS) for tag in tagged(source, catalog)}
     if chance(source, 0.4):
         out["NodeMeta"] = dict(source.sample(META, source.choice([1, 1, 2, 5])))
@@ -148,7 +149,7 @@ def instance(source, catalog, service, number):
 
 
 def catalog_steps(source, settings_used):
-    """(steps that register, what there is)."""
+    """Returns the steps that register a random catalog, and a summary of the names in it."""
     domain = settings_used.get("domain", "consul").strip(".")
     catalog = {
         "nodes": source.sample(NODES, source.choice([1, 2, 3, 5])),
@@ -190,7 +191,7 @@ def register(document):
 
 
 def change(source, catalog, steps):
-    """One more step: something registered comes again otherwise, or goes."""
+    """Returns a step that changes or deregisters a node, service or check."""
     name = source.choice(catalog["nodes"])
     instances = [step["json"] for step in steps if step["do"] == "register" and "Service" in step["json"]]
     draw = source.random()
@@ -212,7 +213,7 @@ def change(source, catalog, steps):
     return {"do": "deregister", "json": gone}
 
 
-# --- questions ---
+# --- queries ---
 
 def mixed_case(source, text):
     way = source.random()
@@ -224,7 +225,7 @@ def mixed_case(source, text):
 
 
 def escaped(text):
-    """Registered text as labels: its dots part them."""
+    """Converts a registered name to presentation format. Its dots become label separators."""
     return "".join(char if char == "." else packets.text(char.encode()) for char in text)
 
 
@@ -248,7 +249,7 @@ def reverse(source, catalog):
 
 
 def subject(source, catalog):
-    """What stands below the domain, the datacenter not yet with it."""
+    """Returns the part of a query name that precedes the datacenter and the domain."""
     node_name = escaped(source.choice(catalog["nodes"] * 4 + ["node1", "missing"]))
     service = escaped(source.choice(catalog["services"] * 5 + ["consul", "missing", "WEB"]))
     tag = escaped(source.choice(TAGS))
@@ -273,7 +274,7 @@ def subject(source, catalog):
 
 
 def padded(source, name):
-    """With labels put before it until it has about as many bytes as a name may have, or one more."""
+    """Prepends labels until the name is close to the limit of 255 bytes, or one byte over it."""
     wanted = source.choice([253, 254, 255, 255, 256])
     while wanted - len(packets.name(name)) > 1:
         size = min(63, wanted - len(packets.name(name)) - 1)
@@ -355,7 +356,7 @@ def question(source, catalog):
 
 
 def damaged(source, data):
-    """One to three things done to the bytes."""
+    """Applies one to three random mutations to a message."""
     data = bytearray(data)
     for _ in range(source.choice([1, 1, 2, 3])):
         at = source.randrange(len(data) + 1)

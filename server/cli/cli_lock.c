@@ -253,13 +253,12 @@ static void lock_free(const struct lock *lock)
  * that is named after its session, which shows that the session is alive. */
 
 /* Returns a new JSON object of the holders listed in `entry` whose sessions still hold a contender
- * key. */
+ * key. Returns NULL and sets `err` if the contenders cannot be listed. */
 static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, struct errmsg *err)
 {
     const char *value = lock_text(entry, "Value");
     struct buffer text = {0};
     struct buffer path = {0};
-    json_t *holders = json_object();
     struct errmsg ignored;
     const char *session;
     json_t *held;
@@ -270,6 +269,7 @@ static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, s
     (void)json_base64_decode(&text, slice_from_text(value), &ignored);
     json_t *listed = json_loadb(text.data == NULL ? "" : text.data, text.size, 0, NULL);
     json_t *contenders = path.failed ? NULL : cli_fetch(lock->call, path.data, err);
+    json_t *holders = contenders != NULL ? json_object() : NULL;
 
     json_object_foreach(json_object_get(listed, "Holders"), session, held)
     {
@@ -323,7 +323,9 @@ static int semaphore_try(const struct lock *lock, uint64_t *index, struct errmsg
     }
     json_t *holders = semaphore_holders(lock, entry, err);
 
-    if (json_object_size(holders) < lock->places) {
+    if (holders == NULL) {
+        rc = -1;
+    } else if (json_object_size(holders) < lock->places) {
         (void)json_object_set_new(holders, lock->session, json_true());
         rc = semaphore_write(lock, entry, holders, err);
         /* If another contender wrote first, read again without blocking. */
@@ -373,7 +375,9 @@ static void semaphore_free(const struct lock *lock)
         json_t *holders = semaphore_holders(lock, entry, &err);
 
         (void)json_object_del(holders, lock->session);
-        if (json_object_size(holders) > 0) {
+        if (holders == NULL) {
+            rc = -1; /* Other contenders drop this holder once its contender key is gone. */
+        } else if (json_object_size(holders) > 0) {
             rc = semaphore_write(lock, entry, holders, &err);
         } else {
             /* The last holder deletes the .lock key. */

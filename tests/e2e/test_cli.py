@@ -1,12 +1,15 @@
 """Tests the commands and flags that Consul 1.8 lacks, such as snapshot file names, snapshot
 inspection and JSON output (docs/reference/compatibility.md). Also tests interrupted commands."""
 import gzip
+import http.client
+import http.server
 import json
 import os
 import re
 import signal
 import socket
 import subprocess
+import threading
 
 import pytest
 
@@ -234,3 +237,33 @@ def test_an_installation_brings_manual_page_and_completion(tmp_path):
     assert '.SS "kv get [options] [KEY_OR_PREFIX]"' in page
     assert (share / "bash-completion" / "completions" / "proconsul").stat().st_size > 1000
     assert (share / "fish" / "vendor_completions.d" / "proconsul.fish").stat().st_size > 1000
+
+
+def test_a_semaphore_keeps_its_holders_when_they_cannot_be_listed(server, tmp_path):
+    """A failed listing must not count as "no live holders", which would admit more commands than the limit."""
+    class FailListings(http.server.BaseHTTPRequestHandler):
+        def relay(self):
+            status, body = 500, b"No cluster leader"
+            request = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            if "recurse" not in self.path:
+                upstream = http.client.HTTPConnection(server.address, HTTP_PORT, timeout=30)
+                upstream.request(self.command, self.path, request)
+                response = upstream.getresponse()
+                status, body = response.status, response.read()
+                upstream.close()
+            self.send_response(status)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+        do_GET = do_PUT = do_DELETE = relay
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), FailListings) as proxy:
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        # The outer command holds one slot while the inner one competes through the proxy.
+        inner = "%s lock -http-addr 127.0.0.1:%d -n 2 slots touch ran; %s kv get slots/.lock" % (BINARY, proxy.server_port, BINARY)
+        result = run(server, tmp_path, "lock", "-n", "2", "slots", inner)
+        proxy.shutdown()
+    assert "Lock acquisition failed" in result.stderr
+    assert not (tmp_path / "ran").exists()
+    assert len(json.loads(result.stdout)["Holders"]) == 1

@@ -35,8 +35,6 @@ enum {
     UPSTREAM_TRIES_MAX = 8,
     UPSTREAM_STEP_MS = 50,   /* Timer interval while requests wait or a server is being dialed. */
     UPSTREAM_IDLE_MS = 1000, /* Timer interval while there is no server but nothing is waiting. */
-    /* Intended interval for checking retired connections. Currently unused. */
-    UPSTREAM_LINGER_MS = 1000,
     UPSTREAM_READ_BYTES = 64 * 1024,
     /* Maximum amount of unsent body data of an open-ended request. Beyond it, the sender must
      * wait. */

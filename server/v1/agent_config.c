@@ -176,23 +176,21 @@ static json_t *debug_security(const struct config *config)
                          config->consul_agents.count > 0);
 }
 
-/* Reports fixed "disabled" values for settings that clients expect to find. */
-static json_t *debug_absent(void)
+/* Reports the optional features that clients look for. Proconsul has only the web UI. */
+static json_t *debug_features(const struct config *config)
 {
     return json_pack("{s:b, s:b, s:b, s:i, s:i, s:s}", "ConnectEnabled", 0, "EnableDebug", 0,
-                     "EnableUI", 0, "GRPCPort", -1, "SerfPortWAN", -1, "Revision", "");
+                     "EnableUI", config->ui_path != NULL, "GRPCPort", -1, "SerfPortWAN", -1,
+                     "Revision", "");
 }
 
 void v1_agent_put_config(struct buffer *out, const struct v1 *v1)
 {
     json_t *debug = json_object();
-    json_t *const parts[] = {debug_identity(v1),
-                             debug_network(v1->config),
-                             debug_dns(v1->config),
-                             debug_limits(v1->config),
-                             debug_telemetry(v1->config),
-                             debug_security(v1->config),
-                             debug_absent()};
+    json_t *const parts[] = {debug_identity(v1),          debug_network(v1->config),
+                             debug_dns(v1->config),       debug_limits(v1->config),
+                             debug_telemetry(v1->config), debug_security(v1->config),
+                             debug_features(v1->config)};
 
     for (size_t i = 0; i < sizeof(parts) / sizeof(parts[0]); i++) {
         out->failed = out->failed || json_object_update_new(debug, parts[i]) != 0;

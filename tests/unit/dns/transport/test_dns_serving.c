@@ -297,7 +297,7 @@ static void what_waits_has_a_bound(void **state)
 static void who_leaves_waits_no_more(void **state)
 {
     struct dns_config config = fixture.config;
-    struct dns_stats stats = {.tcp_open = 1};
+    struct dns_stats stats = {0};
 
     (void)state;
     config.confirm_always = true;
@@ -316,6 +316,7 @@ static void who_leaves_waits_no_more(void **state)
         (void)poll(NULL, 0, 1);
         dns_server_stats(server, &stats);
     }
+    assert_int_equal(stats.tcp_open, 1);
     dns_server_confirm(server, dns_server_confirm_wanted(server), true);
     expect(staying, SOCK_STREAM, N1_ANSWER);
     ask(staying, SOCK_STREAM, N1_QUESTION);

@@ -18,6 +18,7 @@
 #include "kv/util/slice.h"
 #include "server/config/config_internal.h"
 
+/* Maximum number of command-line arguments in a test case. */
 enum { ARGUMENTS_MAX = 32 };
 
 static char folder[64];

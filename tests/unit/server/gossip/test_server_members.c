@@ -20,6 +20,7 @@
 #include "server/gossip/membership.h"
 #include "server/gossip/pool.h"
 
+/* WAIT_MS_MAX is the longest that a test waits for a condition. */
 enum { MEMBERS = 4, PORT = 8301, WAIT_MS_MAX = 60 * 1000 };
 
 static const char KEY[] = "pUqJrVyVRj5jsiYEkM/tFQ==";

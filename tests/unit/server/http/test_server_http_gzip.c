@@ -15,6 +15,7 @@
 enum {
     LONG_COUNT = 3000, /* more entries than one chunk of a listing covers */
     LONG_VALUE_BYTES = 1024,
+    /* Maximum size of a decompressed response. */
     INFLATED_BYTES_MAX = 64 * 1024 * 1024,
 };
 

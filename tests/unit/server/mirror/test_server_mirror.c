@@ -17,6 +17,7 @@
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
+/* WORDS_MAX is the maximum number of words in a script line. */
 enum { WORDS_MAX = 16, KINDS = DNS_MIRROR_KINDS };
 
 static const char *const kinds[KINDS] = {"service", "node", "address"};

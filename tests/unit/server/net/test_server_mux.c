@@ -1,5 +1,6 @@
-/* yamux without a connection: what a real agent and a real server sent each other comes out again,
- * and what two of ours send each other arrives, whatever the pieces. */
+/* Tests the yamux implementation without sockets. It must reproduce the frames that a Consul agent
+ * and server exchanged, and deliver data between two Proconsul endpoints however the bytes are
+ * split. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -20,9 +21,9 @@ struct side {
     struct mux_channel channels[CHANNELS];
     size_t opened;
     uint64_t written[CHANNELS], read[CHANNELS];
-    int ends[CHANNELS]; /* enum mux_end, -1: none yet */
+    int ends[CHANNELS]; /* enum mux_end, or -1 if the channel has not ended */
     bool refuses;
-    bool holds; /* does not say that it took what it read */
+    bool holds; /* do not call mux_taken() for received data */
     uint32_t go_away;
 };
 
@@ -38,7 +39,7 @@ static struct mux_channel *side_on_open(void *context)
     return side->refuses || side->opened == CHANNELS ? NULL : &side->channels[side->opened++];
 }
 
-/* Byte number `at` of a channel. */
+/* Returns the test data byte at offset `at` of a channel. */
 static char byte_at(size_t channel, uint64_t at)
 {
     return (char)(at * 31 + channel * 7 + at / 4099);
@@ -114,7 +115,7 @@ static void side_write(struct side *side, size_t index, size_t size)
     free(bytes);
 }
 
-/* Hands over up to `max` bytes of what one side has sent. */
+/* Delivers up to `max` bytes of one side's output to the other side. */
 static void carry(struct side *from, struct side *to, size_t max)
 {
     struct buffer *out = &from->mux.out;
@@ -151,7 +152,7 @@ static void unhex(const char *hex, struct buffer *out)
     }
 }
 
-/* Opens a channel and sends `size` bytes on it. */
+/* Feeds `side` a frame that opens channel `id` and carries `size` bytes. */
 static void feed_opening(struct side *side, uint32_t id, size_t size)
 {
     struct buffer bytes = {0};
@@ -166,8 +167,9 @@ static void feed_opening(struct side *side, uint32_t id, size_t size)
     buffer_deinit(&bytes);
 }
 
-/* Plays one side of a conversation: what it sent must come out again. Contents do not count: ours
- * are bytes of our own. `before`: came from the agent before the record begins. */
+/* Plays one side of a recorded conversation and asserts that it sends the recorded frame headers.
+ * Payloads are replaced with test data. `before` is the number of bytes that the agent sent before
+ * the recording starts. */
 static void replay(const char *file, const char *role, uint32_t id, size_t before)
 {
     char path[512];
@@ -245,7 +247,7 @@ static void test_window_updates_as_recorded(void **state)
     replay("yamux-big.json", "server", 15, 4096);
 }
 
-/* --- both sides ours --- */
+/* --- two Proconsul endpoints --- */
 
 static uint32_t next_random(uint32_t *random)
 {
@@ -299,12 +301,14 @@ static void test_everything_arrives_in_order(void **state)
         mux_close(&server.mux, &server.channels[i]);
     }
     assert_true(total > 4 * MUX_WINDOW_BYTES);
-    assert_int_equal(agent.mux.out.size, 0); /* Both have finished: nothing is left to say. */
+    /* Closing a channel that both sides have finished sends no frame. */
+    assert_int_equal(agent.mux.out.size, 0);
     side_deinit(&agent);
     side_deinit(&server);
 }
 
-/* One small request and its answer cost a frame each way: opening, contents and end are one. */
+/* A small request and its response take one frame each, because the flags that open and finish a
+ * channel share a frame with the data. */
 static void test_exchange_is_two_frames(void **state)
 {
     static struct side agent, server;
@@ -327,7 +331,7 @@ static void test_exchange_is_two_frames(void **state)
     side_deinit(&server);
 }
 
-/* Whether a write may be sent again depends on it. */
+/* The distinction matters because a write is safe to resend only if its channel was refused. */
 static void test_refused_is_not_reset(void **state)
 {
     static struct side agent, server;
@@ -337,7 +341,8 @@ static void test_refused_is_not_reset(void **state)
     side_init(&server, false);
     assert_true(mux_open(&agent.mux, &agent.channels[0]));
     carry(&agent, &server, SIZE_MAX);
-    mux_close(&server.mux, &server.channels[0]); /* Seen, and given up in the same turn. */
+    /* The server accepts the channel and closes it before it sends anything. */
+    mux_close(&server.mux, &server.channels[0]);
     server.refuses = true;
     assert_true(mux_open(&agent.mux, &agent.channels[1]));
     carry(&agent, &server, SIZE_MAX);
@@ -347,7 +352,8 @@ static void test_refused_is_not_reset(void **state)
 
     server.refuses = false;
     mux_go_away(&server.mux, MUX_STOPPING);
-    assert_true(mux_open(&agent.mux, &agent.channels[2])); /* It has not heard of that yet. */
+    /* The agent has not received the go-away yet. */
+    assert_true(mux_open(&agent.mux, &agent.channels[2]));
     carry(&agent, &server, SIZE_MAX);
     carry(&server, &agent, SIZE_MAX);
     assert_int_equal(agent.go_away, MUX_STOPPING + 1);
@@ -389,7 +395,7 @@ static void test_breaches_end_the_connection(void **state)
     }
 }
 
-/* What was under way when a channel was closed is skipped, with its payload. */
+/* Frames that were in flight when their channel was closed are skipped, including their payload. */
 static void test_closed_channel_is_skipped(void **state)
 {
     static struct side agent, server;
@@ -401,7 +407,7 @@ static void test_closed_channel_is_skipped(void **state)
     assert_true(mux_open(&agent.mux, &agent.channels[1]));
     side_write(&agent, 0, 5000);
     side_write(&agent, 1, 500);
-    carry(&agent, &server, 1000); /* Ends within the first one's payload. */
+    carry(&agent, &server, 1000); /* Stop within the first channel's payload. */
     mux_close(&server.mux, &server.channels[0]);
     carry(&agent, &server, SIZE_MAX);
     assert_int_equal(server.read[1], 500);

@@ -1,5 +1,5 @@
-/* Many streams on one connection, over the server port on the loopback network: bytes, back
- * pressure, ends of all kinds, and a peer that dies or only seems to live. */
+/* Tests multiplexed connections through the server port on loopback: data transfer, back pressure,
+ * the ways in which a channel can end, and peers that die or stop responding. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -21,7 +21,7 @@ struct side {
     struct end ends[CHANNELS];
     size_t count;
     bool up, refuses, closed;
-    uint32_t reason; /* of a go away, plus one */
+    uint32_t reason; /* reason of the received go-away plus one, or 0 */
     const char *down;
 };
 
@@ -36,7 +36,7 @@ static void on_up(struct mux_conn *mux_conn)
     ((struct side *)mux_conn_context(mux_conn))->up = true;
 }
 
-/* "dc1." or a refusal. */
+/* Accepts the hello "dc1." and rejects any other. */
 static int on_hello(struct mux_conn *mux_conn, struct slice bytes)
 {
     ((struct side *)mux_conn_context(mux_conn))->up = true;
@@ -206,7 +206,7 @@ static void test_all_channels_carry_long_texts(void **state)
     fixture_close(fixture);
 }
 
-/* Who does not read holds up nobody else, and loses nothing. */
+/* A channel that is not being read does not block the other channels and loses no data. */
 static void test_slow_reader_holds_up_itself_alone(void **state)
 {
     struct fixture *fixture = fixture_open("Adc1.");
@@ -225,7 +225,7 @@ static void test_slow_reader_holds_up_itself_alone(void **state)
     assert_int_equal(slow->in.size, 0);
     assert_true(client->mux_conn->held_bytes <= MUX_WINDOW_BYTES);
     assert_true(stream_queue_bytes(&server->ends[0].stream) >= LONG_BYTES - MUX_WINDOW_BYTES);
-    slow->stops = true; /* Once in a while, too. */
+    slow->stops = true; /* From now on, stop again after every read. */
     while (slow->in.size < LONG_BYTES) {
         const size_t before = slow->in.size;
 
@@ -291,7 +291,7 @@ static void test_channels_fail_with_their_connection(void **state)
     mux_conn_end(server->mux_conn);
     loop_until(&fixture->loop, client->down != NULL && waiting->status != 0);
     assert_int_equal(waiting->status, UV_ECONNRESET);
-    /* What had come whole is still there. */
+    /* A channel whose data had arrived completely can still be read. */
     assert_int_equal(stream_read_start(&complete->stream), 0);
     loop_until(&fixture->loop, complete->status != 0);
     assert_int_equal(complete->status, UV_EOF);
@@ -312,7 +312,8 @@ static void test_refused_hello_is_explained(void **state)
     fixture_close(fixture);
 }
 
-/* The other side's process is stopped: its system still acknowledges what it is sent. */
+/* Simulates a peer whose process is stopped, so that its kernel still acknowledges the data sent to
+ * it. */
 static void test_silent_peer_is_left(void **state)
 {
     struct fixture *fixture = fixture_open("Adc1.");
@@ -324,12 +325,13 @@ static void test_silent_peer_is_left(void **state)
     loop_until(&fixture->loop, fixture->server.count == 1);
     mux_conn_tick(client->mux_conn, now_ms + MUX_CONN_SILENT_MS + 50, false);
     assert_true(client->mux_conn->asked_ms != 0);
-    loop_until(&fixture->loop, client->mux_conn->asked_ms == 0); /* It has answered. */
+    loop_until(&fixture->loop, client->mux_conn->asked_ms == 0); /* The peer has responded. */
 
     stream_read_stop(&fixture->server.mux_conn->stream);
     mux_conn_tick(client->mux_conn, now_ms + 10000, false);
     mux_conn_tick(client->mux_conn, now_ms + 10000 + MUX_CONN_ANSWER_MS,
-                  true); /* We were stopped. */
+                  /* This process was stalled itself, so the wait for the peer starts again. */
+                  true);
     mux_conn_tick(client->mux_conn, now_ms + 9999 + 2 * MUX_CONN_ANSWER_MS, false);
     assert_null(client->down);
     mux_conn_tick(client->mux_conn, now_ms + 10000 + 2 * MUX_CONN_ANSWER_MS, false);
@@ -353,7 +355,7 @@ static void test_connection_that_cannot_be_made(void **state)
     fixture_close(fixture);
 }
 
-/* --- the port --- */
+/* --- the server port --- */
 
 static int connect_to(const struct port *port)
 {
@@ -365,7 +367,7 @@ static int connect_to(const struct port *port)
     return fd;
 }
 
-/* Whether the other side has closed. */
+/* Returns true if the other side has closed the connection. */
 static bool is_closed(int fd)
 {
     char byte;
@@ -385,7 +387,7 @@ static void test_port_closes_on_untrusted_peers_and_crowds(void **state)
     loop_until(&fixture->loop, is_closed(untrusted));
     assert_int_equal(close(untrusted), 0);
 
-    port_limit(fixture->port, 2); /* The fixture's own is the first. */
+    port_limit(fixture->port, 2); /* The fixture's connection counts as the first. */
     const int second = connect_to(fixture->port);
     const int third = connect_to(fixture->port);
 

@@ -1,8 +1,8 @@
-/* A connection that there is no memory for is closed, and the port goes on.
+/* Tests that a listener closes a connection for which it cannot allocate memory, and then continues
+ * to accept others.
  *
- * Symptom: after one failed allocation nobody could connect any more. Cause: libuv takes nothing
- * further from a listener while uv_accept has not taken the last connection, and nobody ever did.
- */
+ * A single failed allocation used to block all later connections. libuv stops polling a listener
+ * until uv_accept() has taken the pending connection, and the error path never called it. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -15,7 +15,8 @@
 #include "server/net/port.h"
 #include "tests/unit/support/http_client.h"
 
-/* The next calls of calloc that fail. Sanitizers have an allocator of their own. */
+/* The number of upcoming calloc() calls that fail. Sanitizer builds cannot inject these failures,
+ * because they use their own allocator. */
 static unsigned calloc_failures;
 
 #if !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
@@ -105,7 +106,7 @@ static void links_go_on_after_a_failed_allocation(void **state)
 
     skip_without_faults();
     address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-    /* Holds a free port without listening: nobody else is given it. */
+    /* Reserve a free port by binding it without listening. */
     const int holder = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     const int on = 1;
 
@@ -130,7 +131,7 @@ static void links_go_on_after_a_failed_allocation(void **state)
     for (int i = 0; i < CLIENT_WAIT_MS_MAX * 2 && up_count < 2; i++) {
         loop_turn(fixture);
     }
-    assert_int_equal(up_count, 2); /* Both ends. */
+    assert_int_equal(up_count, 2); /* Both ends of the link are up. */
     link_free(dialled);
     link_listener_free(listener);
     port_free(port);

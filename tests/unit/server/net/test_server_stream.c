@@ -1,4 +1,4 @@
-/* Streams over real connections, plain and in TLS: the same promises for both. */
+/* Tests streams over real connections. Plain and TLS streams must give the same guarantees. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -14,12 +14,12 @@
 
 #include "tests/unit/support/stream_fixture.h"
 
-enum { MUCH_BYTES = 8 * 1024 * 1024 }; /* more than sockets hold */
+enum { MUCH_BYTES = 8 * 1024 * 1024 }; /* more than the socket buffers hold */
 
-/* Runs the test plain and in TLS. */
+/* Runs the following block twice, without and with TLS. */
 #define for_both(secure) for (int secure = 0; secure <= 1; secure++)
 
-/* The byte at that place of what is sent. */
+/* Returns the test data byte at offset `at`. */
 static char pattern(size_t at)
 {
     return (char)(at * 2654435761u >> 24);
@@ -78,7 +78,7 @@ static void counted_write(struct stream *stream, size_t from, size_t size, unsig
         .count = count,
         .status = status,
     };
-    /* Two parts, as a head and a body are. */
+    /* Write in two parts, like an HTTP head and body. */
     const uv_buf_t parts[2] = {
         uv_buf_init(counted->bytes.data, (unsigned)(size / 3)),
         uv_buf_init(counted->bytes.data + size / 3, (unsigned)(size - size / 3))};
@@ -156,7 +156,7 @@ static void a_slow_reader_leaves_a_queue_and_gets_all_in_the_end(void **state)
         sent += MUCH_BYTES;
         rest = pattern_bytes(sent, 1000);
         assert_int_equal(stream_send(&pair.client.stream, &rest), 0);
-        assert_null(rest.data); /* Taken. */
+        assert_null(rest.data); /* The stream has taken ownership of the buffer. */
         sent += 1000;
         assert_true(stream_queue_bytes(&pair.client.stream) > MUCH_BYTES / 2);
         assert_int_equal(written, 0);
@@ -169,8 +169,8 @@ static void a_slow_reader_leaves_a_queue_and_gets_all_in_the_end(void **state)
     }
 }
 
-/* In TLS what was received is then in memory, and the socket is silent: nothing but the start wakes
- * the reader. */
+/* With TLS, a paused reader's data may already be buffered in memory, and the socket then raises no
+ * event. stream_read_start() itself must arrange for the delivery. */
 static void who_stops_reading_loses_nothing(void **state)
 {
     (void)state;
@@ -188,10 +188,11 @@ static void who_stops_reading_loses_nothing(void **state)
             const size_t before = pair.server.in.size;
 
             assert_int_equal(stream_read_start(&pair.server.stream), 0);
-            assert_int_equal(pair.server.in.size, before); /* Not from inside. */
+            /* Data is never delivered from within the call. */
+            assert_int_equal(pair.server.in.size, before);
             loop_until(&pair.loop, !pair.server.stream.reading || pair.server.status == UV_EOF);
             assert_in_range(pair.server.in.size - before, 0, 99);
-            for (int i = 0; i < 3; i++) { /* What is stopped stays so. */
+            for (int i = 0; i < 3; i++) { /* A stopped reader receives nothing. */
                 (void)uv_run(&pair.loop, UV_RUN_NOWAIT);
             }
             assert_in_range(pair.server.in.size - before, 0, 99);
@@ -214,7 +215,8 @@ static void who_has_closed_its_side_still_reads(void **state)
         assert_int_equal(stream_read_start(&pair.client.stream), 0);
         assert_int_equal(stream_read_start(&pair.server.stream), 0);
         assert_int_equal(stream_send(&pair.client.stream, &question), 0);
-        assert_int_equal(stream_shutdown(&pair.client.stream), 0); /* Behind the queue. */
+        /* The shutdown takes effect after the queued data. */
+        assert_int_equal(stream_shutdown(&pair.client.stream), 0);
         loop_until(&pair.loop, pair.server.status != 0);
         assert_int_equal(pair.server.status, UV_EOF);
         assert_pattern(&pair.server.in, MUCH_BYTES);
@@ -245,7 +247,8 @@ static void a_peer_that_is_gone_is_told_to_reader_and_writer(void **state)
                          0);
         stream_close(&pair.server.stream);
         loop_until(&pair.loop, pair.client.status != 0 && written > 0);
-        /* The system tells the reason once: who comes second, reader or writer, sees the end. */
+        /* The kernel reports the reset only once. Whichever of the reader and the writer comes
+         * second just sees a closed connection. */
         assert_true(pair.client.status == UV_ECONNRESET || pair.client.status == UV_EOF);
         assert_true(status == UV_ECONNRESET || status == UV_EPIPE);
         pair_shut(&pair);
@@ -284,7 +287,7 @@ static void a_port_where_nobody_listens_refuses(void **state)
     struct sockaddr_in name = {.sin_family = AF_INET};
     socklen_t size = sizeof(name);
     struct pair pair;
-    const int holder = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0); /* Of a free port. */
+    const int holder = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0); /* reserves a free port */
 
     (void)state;
     name.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
@@ -301,7 +304,7 @@ static void a_port_where_nobody_listens_refuses(void **state)
     assert_int_equal(close(holder), 0);
 }
 
-/* A listener whose queue is full answers nobody. */
+/* The connection attempts hang because the listener's backlog is full. */
 static void who_gives_up_connecting_hears_of_it_no_more(void **state)
 {
     const unsigned limit_ms = 10;
@@ -330,7 +333,7 @@ static void who_gives_up_connecting_hears_of_it_no_more(void **state)
     assert_int_equal(pair.client.status, 0); /* on_connect was not called. */
     assert_false(pair.client.up);
 
-    /* The system gives up by itself, too. */
+    /* A connection attempt that times out in the kernel is reported. */
     pair.client.closed = 0;
     assert_int_equal(stream_connect(&pair.client.stream, &pair.loop, (struct sockaddr *)&name,
                                     &end_handlers, &pair.client),
@@ -468,6 +471,6 @@ int main(void)
         cmocka_unit_test(a_stream_of_zeros_takes_all_and_says_nothing),
     };
 
-    (void)signal(SIGPIPE, SIG_IGN); /* As the server does. */
+    (void)signal(SIGPIPE, SIG_IGN); /* The server ignores SIGPIPE too. */
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* Who is believed in TLS, and what strange bytes do. */
+/* Tests which certificates a TLS stream trusts, and how it handles invalid data. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -16,7 +16,7 @@ static void a_certificate_is_believed_when_authority_and_name_fit_or_nobody_asks
     static const struct {
         const char *name, *server_name;
         bool known, skip_verify;
-        const char *problem; /* NULL: it works */
+        const char *problem; /* start of the expected error, or NULL for success */
     } cases[] = {
         {"all fits", "localhost", true, false, NULL},
         {"nobody asks", "localhost", false, true, NULL},
@@ -42,7 +42,7 @@ static void a_certificate_is_believed_when_authority_and_name_fit_or_nobody_asks
         pair.client.tls = tls_client_new(cases[i].known ? pair.context : system,
                                          cases[i].server_name, cases[i].skip_verify);
         pair.server.tls = tls_server_new(pair.context, TLS_CALLERS_ANY);
-        tls_context_free(system); /* May go before its session. */
+        tls_context_free(system); /* A context may be freed before its sessions. */
         pair_connect(&pair);
         loop_until(&pair.loop, pair.client.status != 0 || pair.client.up);
         if (cases[i].problem == NULL) {
@@ -53,7 +53,7 @@ static void a_certificate_is_believed_when_authority_and_name_fit_or_nobody_asks
             if (strncasecmp(problem, cases[i].problem, strlen(cases[i].problem)) != 0) {
                 fail_msg("%s", problem);
             }
-            /* The other side is told, too. */
+            /* The server sees the failure too. */
             loop_until(&pair.loop, pair.server.status != 0);
             assert_int_equal(pair.server.status, UV_EPROTO);
         }
@@ -69,14 +69,14 @@ static void bytes_that_are_no_tls_end_it_with_a_text(void **state)
         const char *problem;
     } cases[] = {
         {"HTTP/1.1 400 Bad Request\r\n\r\n", 28, "http: server gave HTTP response to HTTPS client"},
-        {"\x15\x03\x03\x00\x02\x02\x28", 7, "tls: "}, /* an alert */
+        {"\x15\x03\x03\x00\x02\x02\x28", 7, "tls: "}, /* a TLS alert */
         {"SSH-2.0-OpenSSH_9.2\r\n", 21, "tls: "},
         {"\x16\x03\x03\xff\xff garbage", 13, "tls: "},
     };
 
     (void)state;
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        for (size_t step = 1; step < 64; step += 62) { /* a byte at a time, and all */
+        for (size_t step = 1; step < 64; step += 62) { /* byte by byte, then all at once */
             struct pair pair;
 
             pair_init(&pair);
@@ -104,7 +104,8 @@ static void bytes_that_are_no_tls_end_it_with_a_text(void **state)
     }
 }
 
-/* A record that no key has encrypted, in the midst of others. */
+/* A record that cannot be decrypted ends the connection. The valid data before it is still
+ * delivered. */
 static void a_connection_that_is_tampered_with_ends(void **state)
 {
     static const char record[5 + 32] = "\x17\x03\x03\x00\x20";
@@ -155,6 +156,6 @@ int main(void)
         cmocka_unit_test(files_that_are_no_certificates_are_named),
     };
 
-    (void)signal(SIGPIPE, SIG_IGN); /* As the server does. */
+    (void)signal(SIGPIPE, SIG_IGN); /* The server ignores SIGPIPE too. */
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

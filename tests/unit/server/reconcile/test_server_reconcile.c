@@ -1,5 +1,5 @@
-/* What the leader writes into the catalog about the members, over a replica that is a store alone
- * (http_fixture.h). */
+/* Tests what the leader writes to the catalog about cluster members, using a fake replica that is
+ * only a store (http_fixture.h). */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -13,12 +13,12 @@
 #include "server/state/catalog_write.h"
 #include "tests/unit/support/http_fixture.h"
 
-/* --- a membership that is a list --- */
+/* --- fake membership --- */
 
 struct membership {
     struct member members[2];
     size_t count;
-    char joined[64]; /* the last address that was asked */
+    char joined[64]; /* last address passed to membership_join() */
 };
 
 size_t membership_count(const struct membership *membership)
@@ -42,7 +42,7 @@ const struct member *membership_find(const struct membership *membership, const 
     return NULL;
 }
 
-/* All tags have the same value. */
+/* Returns the same value for every tag. */
 struct slice member_tag(const struct member *member, const char *key)
 {
     (void)key;
@@ -56,14 +56,15 @@ void membership_join(struct membership *membership, const char *address,
     done(context, "nobody is there");
 }
 
-/* The fixture's endpoints name it; this test asks none of those that gossip. */
+/* The fixture's endpoints need this symbol to link, but no test here calls an endpoint that uses
+ * gossip. */
 struct pool *membership_pool(struct membership *membership)
 {
     (void)membership;
     abort();
 }
 
-/* --- three voters: this server, and two that agree on whom they accuse --- */
+/* --- fake failure reports from this server and two other voters that always agree --- */
 
 static struct buffer failed_ids;
 static struct uuid reported_by_others;
@@ -89,7 +90,7 @@ size_t replica_failure_reporters(const struct replica *replica, const struct uui
     return count;
 }
 
-/* --- the fixture: node1 is this server, node2 another one --- */
+/* --- fixture: node1 is this server and node2 is another server --- */
 
 struct fixture {
     struct http_fixture http;
@@ -138,7 +139,7 @@ static int teardown(void **state)
     return 0;
 }
 
-/* Compares, until there is nothing left to do. */
+/* Runs reconciliation until it has nothing left to do. */
 static void look_at_servers(struct fixture *fixture)
 {
     struct reconcile *reconcile = &fixture->reconcile;
@@ -183,7 +184,7 @@ static void the_leader_keeps_the_servers_health(void **state)
     fixture->membership.members[1].silent = true;
     look_at_servers(fixture);
     assert_int_equal(failed_ids.size, UUID_BYTES);
-    /* One server alone convinces nobody. */
+    /* One server's report is not a majority. */
     assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
 
     reported_by_others = fixture->membership.members[1].id;
@@ -191,7 +192,7 @@ static void the_leader_keeps_the_servers_health(void **state)
     assert_string_equal(health_says(fixture, "node2"), "critical: Agent not live or unreachable");
     const uint64_t index = fixture->http.replica.index;
     look_at_servers(fixture);
-    assert_int_equal(fixture->http.replica.index, index); /* Once is enough. */
+    assert_int_equal(fixture->http.replica.index, index); /* The status is not written again. */
 
     fixture->membership.members[1].status = MEMBER_ALIVE;
     fixture->membership.members[1].silent = false;
@@ -202,7 +203,7 @@ static void the_leader_keeps_the_servers_health(void **state)
     assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
 }
 
-/* DNS would name the former primary beside the new one. */
+/* Otherwise DNS could return the former primary together with the new one. */
 static void who_comes_back_stays_out_until_its_agent_has_said_what_is_true(void **state)
 {
     struct fixture *fixture = *state;
@@ -223,7 +224,7 @@ static void who_comes_back_stays_out_until_its_agent_has_said_what_is_true(void 
     assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
 }
 
-/* Stopping a server in order must not end the sessions of the databases behind it. */
+/* A graceful shutdown of a server must not end the sessions of the databases that use it. */
 static void a_server_that_left_keeps_its_node_while_its_sessions_live(void **state)
 {
     struct fixture *fixture = *state;
@@ -244,7 +245,8 @@ static void a_server_that_left_keeps_its_node_while_its_sessions_live(void **sta
     apply(fixture, &command);
     fixture->membership.members[1].status = MEMBER_LEFT;
     look_at_servers(fixture);
-    assert_string_equal(service_says(fixture, "node2"), ""); /* Nobody would check it. */
+    /* The service is removed, because no agent would check it. */
+    assert_string_equal(service_says(fixture, "node2"), "");
     assert_string_equal(health_says(fixture, "node2"),
                         "critical: Agent left, the node stays for its sessions");
 
@@ -255,7 +257,7 @@ static void a_server_that_left_keeps_its_node_while_its_sessions_live(void **sta
     assert_string_equal(health_says(fixture, "node2"), "");
 }
 
-/* --- the rules, at times of the test's own --- */
+/* --- reconciliation rules with a simulated clock --- */
 
 enum { S = 1000, MINUTE = 60 * S };
 
@@ -269,7 +271,8 @@ static void on_difference(void *context, enum catalog_member_status status, stru
     buffer_put_string(commands, buffer_slice(command));
 }
 
-/* The leader knows node1 alone; the configuration may have `server`, too. */
+/* Reconciles at time `now_ms` and applies the resulting commands. The leader knows only the member
+ * node1. `server` is the ID of another server in the Raft configuration, or empty. */
 static void compare_at(struct fixture *fixture, uint64_t now_ms, struct reconcile_orphans *orphans,
                        struct slice server)
 {
@@ -305,8 +308,8 @@ static void compare_at(struct fixture *fixture, uint64_t now_ms, struct reconcil
     buffer_deinit(&commands);
 }
 
-/* Servers that are all new know none of the client agents at first. Those must stay in the catalog,
- * and in DNS, until they have found each other. */
+/* When all servers are new, they know none of the client agents at first. The agents' nodes must
+ * stay in the catalog and in DNS until gossip has had time to find them. */
 static void a_node_stays_while_its_member_may_yet_be_heard(void **state)
 {
     struct fixture *fixture = *state;
@@ -356,7 +359,9 @@ static void members_are_judged_by_what_is_known(void **state)
     static const struct {
         const char *name;
         struct reconcile_evidence
-            known; /* rumour, since, accusers, voters, unsynced, grace, ends */
+            /* gossip status, its duration, reporters, voters, unsynced, grace period,
+             * leave_ends_sessions */
+            known;
         struct reconcile_verdict verdict;
     } rows[] = {
 #define ALIVE CATALOG_MEMBER_ALIVE

@@ -1,5 +1,5 @@
-/* A cluster's id: how servers tell each other, when a cluster gets one, and that it outlives the
- * state. */
+/* Tests the cluster ID: how servers exchange it, when a cluster is assigned one, and that it
+ * survives the loss of the state store. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -12,7 +12,7 @@
 #include "server/net/hello.h"
 #include "tests/unit/support/replica_fixture.h"
 
-/* --- the hello --- */
+/* --- the hello message --- */
 
 static const struct link_identity speaker = {.id.bytes = {2},
                                              .name = "node2",
@@ -34,12 +34,12 @@ static void a_hello_carries_the_id_and_may_end_before_it(void **state)
     assert_true(uuid_equal(&heard.cluster_id, &speaker.cluster_id));
     assert_string_equal(heard.name, speaker.name);
     assert_int_equal(heard.server_port, speaker.server_port);
-    /* As an older version sends it. */
+    /* An older version sends no cluster ID. */
     assert_true(hello_get(slice_from(hello.data, hello.size - UUID_BYTES), &heard));
     assert_false(heard.has_cluster_id);
     assert_true(uuid_is_zero(&heard.cluster_id));
     assert_false(hello_get(slice_from(hello.data, hello.size - UUID_BYTES - 1), &heard));
-    buffer_append_char(&hello, 0); /* A newer one's. */
+    buffer_append_char(&hello, 0); /* A newer version may append fields. */
     assert_true(hello_get(buffer_slice(&hello), &heard));
     assert_true(uuid_equal(&heard.cluster_id, &speaker.cluster_id));
     buffer_deinit(&hello);
@@ -67,7 +67,7 @@ static void only_two_different_ids_do_not_fit(void **state)
     assert_false(hello_fits(&self, &peer, reason, sizeof(reason)));
 }
 
-/* --- servers --- */
+/* --- running servers --- */
 
 static const struct uuid *cluster_id_of(const struct cluster *cluster, int which)
 {
@@ -98,7 +98,8 @@ static void wipe_state(struct cluster *cluster, int which)
     assert_int_equal(system(command), 0);
 }
 
-/* As a machine crash does it: who starts knows its cluster, though nothing is applied yet. */
+/* A machine crash discards the state store. A restarted server must know its cluster ID even before
+ * it has applied any log entry. */
 static void the_id_outlives_all_processes_and_the_state(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -118,7 +119,7 @@ static void the_id_outlives_all_processes_and_the_state(void **state)
     cluster_written(cluster);
     cluster_wait(cluster, all_stores_equal);
 
-    /* A file that a crash cut short is made up for from the state. */
+    /* If a crash truncated the ID file, the server restores the file from the state store. */
     cluster_stop(cluster, 2);
     char path[128];
     (void)snprintf(path, sizeof(path), "%s/raft/cluster-id", cluster->dirs[2]);
@@ -143,7 +144,8 @@ static bool nobody_reaches_the_target(struct cluster *cluster)
     return true;
 }
 
-/* A server that is away may be of an older version, which stops at the entry. */
+/* An absent server may run an older version, which would stop when it reached the log entry that
+ * sets the ID. */
 static void a_cluster_gets_its_id_when_all_its_servers_are_there(void **state)
 {
     struct cluster *cluster = cluster_new_as((struct cluster_plan){.servers = 3});
@@ -164,7 +166,7 @@ static void a_cluster_gets_its_id_when_all_its_servers_are_there(void **state)
             assert_true(uuid_is_zero(cluster_id_of(cluster, i)));
         }
     }
-    cluster_run(cluster, 1000); /* It is not to happen. */
+    cluster_run(cluster, 1000); /* No ID may be assigned during this time. */
     assert_true(uuid_is_zero(cluster_id_of(cluster, (away + 1) % 3)));
     assert_true(uuid_is_zero(cluster_id_of(cluster, (away + 2) % 3)));
     cluster_start(cluster, away);
@@ -183,8 +185,9 @@ static bool target_knows_somebody(struct cluster *cluster)
     return membership_count(cluster->servers[cluster->target].membership) > 1;
 }
 
-/* Symptom: the servers of a cluster that has no leader any more cannot be told by that, and one
- * that was started to join another cluster was added there with its own log. */
+/* Regression test: a server that was restarted to join another cluster was added there together
+ * with its old log. It had no leader at that point, so nothing showed that it belonged to a
+ * different cluster. */
 static void a_server_without_a_leader_does_not_get_into_another_cluster(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -195,7 +198,7 @@ static void a_server_without_a_leader_does_not_get_into_another_cluster(void **s
     cluster->plan.expect = 1;
     cluster->target = target;
     cluster_prepare(cluster, target);
-    cluster->servers[target].join_count = 0; /* A cluster of its own. */
+    cluster->servers[target].join_count = 0; /* It first forms a cluster of its own. */
     cluster_start(cluster, target);
     cluster_wait(cluster, target_has_an_id);
     cluster_stop(cluster, target);
@@ -203,7 +206,7 @@ static void a_server_without_a_leader_does_not_get_into_another_cluster(void **s
     cluster->servers[target].join_count = 3;
     wipe_state(cluster, target);
     cluster_start(cluster, target);
-    cluster_run(cluster, 2000); /* It is not to happen. */
+    cluster_run(cluster, 2000); /* It must not join during this time. */
     assert_false(target_knows_somebody(cluster));
     for (int i = 0; i < target; i++) {
         assert_int_equal(membership_count(cluster->servers[i].membership), 3);
@@ -242,7 +245,7 @@ static bool target_has_all_links(struct cluster *cluster)
     return true;
 }
 
-/* Two clusters that are connected before they have ids part when they get them. */
+/* Two clusters that connected before both had an ID must disconnect once they do. */
 static void servers_that_learn_their_id_part(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -257,7 +260,7 @@ static void servers_that_learn_their_id_part(void **state)
     cluster->servers[cluster->target].replica->cluster.term = 0;
     cluster_wait(cluster, target_has_an_id);
     cluster_wait(cluster, target_has_no_link);
-    cluster_run(cluster, 1000); /* It stays so. */
+    cluster_run(cluster, 1000); /* They must stay disconnected. */
     assert_true(target_has_no_link(cluster));
     cluster_free(cluster);
 }

@@ -1,5 +1,5 @@
-/* Who belongs to the cluster: how servers find each other, join, and get a vote, whom an operator
- * takes out, and whom autopilot gives up. */
+/* Tests Raft membership: how servers find each other, join and become voters, and how an operator
+ * or autopilot removes them. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -12,10 +12,10 @@
 
 #include "tests/unit/support/replica_fixture.h"
 
-/* --- how they find each other --- */
+/* --- discovery and bootstrapping --- */
 
-/* Symptom: a server that came back at once with another address was alive all the time, so nobody
- * dialled the new address. */
+/* Regression test: a server that restarted quickly with a new address was never marked failed, so
+ * no other server connected to the new address. */
 static void a_server_that_returns_elsewhere_is_found(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -56,7 +56,7 @@ static void one_server_too_many_does_not_make_a_second_cluster(void **state)
         const size_t voters = voters_of(cluster, i, ids);
 
         if (voters == 0) {
-            continue; /* The one too many, until it is added. */
+            continue; /* The extra server has no configuration until it is added. */
         }
         assert_int_equal(voters, 5);
         if (count++ == 0) {
@@ -76,7 +76,8 @@ static bool other_has_heard_choice_8(struct cluster *cluster)
     return peer_status != NULL && peer_status->said.choice == 8;
 }
 
-/* Else two servers could count on one vote for the first configuration, and make one each. */
+/* A server must wait after it withdraws its choice of a bootstrap server. Otherwise two servers
+ * could both count on its support and each create an initial configuration. */
 static void a_choice_is_given_up_long_before_the_next_one(void **state)
 {
     struct cluster *cluster = cluster_new_as((struct cluster_plan){.servers = 2, .expect = 3});
@@ -102,7 +103,7 @@ static void a_choice_is_given_up_long_before_the_next_one(void **state)
     cluster_free(cluster);
 }
 
-/* Each has heard from the subject itself. */
+/* Returns true if every running server knows the target as an alive member. */
 static bool all_have_heard_the_target(struct cluster *cluster)
 {
     for (int i = 0; i < CLUSTER_SERVERS_MAX; i++) {
@@ -119,8 +120,8 @@ static bool all_have_heard_the_target(struct cluster *cluster)
     return true;
 }
 
-/* Two servers that count as one could vote twice; and when the second comes and goes, nobody holds
- * that for the end of the first. */
+/* Two servers that share a node ID could vote twice. Starting or stopping the second one must also
+ * not be mistaken for a failure of the first. */
 static void a_second_server_with_a_node_id_is_ignored(void **state)
 {
     struct cluster *cluster = cluster_new_as(
@@ -132,7 +133,7 @@ static void a_second_server_with_a_node_id_is_ignored(void **state)
     (void)state;
     cluster_wait(cluster, all_expected_are_configured);
     while (has_vote(cluster, twin)) {
-        twin++; /* The one too many. */
+        twin++; /* Find the extra server, which has no vote. */
     }
     first = (twin + 1) % 4;
     cluster->target = first;
@@ -171,8 +172,9 @@ static bool target_is_known_to_all(struct cluster *cluster)
     return true;
 }
 
-/* Symptom: a copied configuration gave two servers one node name. Both were members, one node of
- * the catalog stood for both, and after a pause one of them was forgotten, though alive. */
+/* Regression test: a copied configuration gave two servers the same node name. Both became members
+ * and shared one catalog node, and after a pause one of them was forgotten although it was
+ * alive. */
 static void a_second_server_with_a_node_name_is_refused(void **state)
 {
     struct cluster *cluster = cluster_new_as(
@@ -183,7 +185,7 @@ static void a_second_server_with_a_node_name_is_refused(void **state)
     (void)state;
     cluster_wait(cluster, all_expected_are_configured);
     while (has_vote(cluster, twin)) {
-        twin++; /* The one too many. */
+        twin++; /* Find the extra server, which has no vote. */
     }
     cluster->target = (twin + 1) % 4;
     cluster_wait(cluster, all_have_heard_the_target);
@@ -198,7 +200,7 @@ static void a_second_server_with_a_node_name_is_refused(void **state)
         assert_null(membership_find(cluster->servers[cluster->target].membership,
                                     &cluster->servers[twin].self.id));
     }
-    /* With a name of its own it comes in. */
+    /* With a unique name, the server can join. */
     cluster_stop(cluster, twin);
     memcpy(cluster->servers[twin].self.name, own_name, sizeof(own_name));
     cluster_start(cluster, twin);
@@ -211,7 +213,7 @@ static void a_second_server_with_a_node_name_is_refused(void **state)
 
 struct operation {
     struct cluster *cluster;
-    char failure[256]; /* empty: it was done */
+    char failure[256]; /* empty on success */
     struct replica_health health;
 };
 
@@ -227,7 +229,7 @@ static void on_operated(void *context, const char *failure, struct slice answer)
     operation->cluster->open--;
 }
 
-/* What comes of an operator's request to one of the servers. */
+/* Sends an operator request to server `which` and waits for the result. */
 static struct operation operate(struct cluster *cluster, int which, enum replica_operation what,
                                 const char *argument)
 {
@@ -255,7 +257,8 @@ static void a_server_that_joins_gets_a_vote_once_it_is_stable(void **state)
     assert_string_equal(asked.failure, "");
     assert_int_equal(asked.health.count, 4);
     cluster_wait(cluster, all_stores_equal);
-    /* Autopilot's configuration is part of that state, from the first leader's own. */
+    /* The replicated state includes the autopilot configuration, which the first leader initialized
+     * from its own settings. */
     for (int i = 0; i < 4; i++) {
         struct autopilot_config config;
         struct store_txn txn;
@@ -269,9 +272,10 @@ static void a_server_that_joins_gets_a_vote_once_it_is_stable(void **state)
     cluster_free(cluster);
 }
 
-/* --- strangers --- */
+/* --- servers of other clusters --- */
 
-/* The subject leads a cluster of its own, and each leader has heard of the other's. */
+/* Returns true if the target leads its own cluster, and the target and the other servers each know
+ * that the other side has a leader. */
 static bool two_clusters_have_met(struct cluster *cluster)
 {
     const struct replica *target = cluster->servers[cluster->target].replica;
@@ -289,7 +293,8 @@ static bool two_clusters_have_met(struct cluster *cluster)
     return met;
 }
 
-/* Its cluster began with a version that knew of none; the others would not speak with it else. */
+/* Keeps the target's cluster from getting an ID, as in a version that predates cluster IDs. With an
+ * ID, the other servers would refuse to talk to the target. */
 static void target_gets_no_id(struct cluster *cluster)
 {
     cluster->servers[cluster->target].replica->cluster.term = UINT64_MAX;
@@ -306,10 +311,12 @@ static void check_newcomers(struct cluster *cluster)
     }
 }
 
-/* Symptom: a server that had made a cluster of its own was added to the one that it joined. Indexes
- * and terms of its first entries were those of the others, so it kept them, and its state lacked
- * what the others had written there. Rule: a server that has a leader of its own is not added; one
- * that has a log is given the time to get one. */
+/* Regression test: a server that had formed its own cluster was added to another one. Its first log
+ * entries had the same indexes and terms as that cluster's, so it kept them and never applied the
+ * cluster's entries.
+ *
+ * A server that has its own leader must not be added. A server with a non-empty log is first given
+ * time to find its leader. */
 static void a_server_of_another_cluster_is_not_added(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -321,10 +328,10 @@ static void a_server_of_another_cluster_is_not_added(void **state)
     cluster->target = cluster_grow(cluster);
     target_gets_no_id(cluster);
     cluster_wait(cluster, two_clusters_have_met);
-    cluster_run(cluster, 5000); /* Longer than it is given. */
+    cluster_run(cluster, 5000); /* This is longer than the time given to find a leader. */
     check_newcomers(cluster);
 
-    /* It is started again with what it has, as one that joins. */
+    /* Restart the server with its existing data, configured to join instead of to bootstrap. */
     cluster_stop(cluster, cluster->target);
     cluster->servers[cluster->target].options.bootstrap_expect = 0;
     cluster_start(cluster, cluster->target);
@@ -333,7 +340,7 @@ static void a_server_of_another_cluster_is_not_added(void **state)
     cluster_run(cluster, 5000);
     check_newcomers(cluster);
 
-    /* What the leader's complaint says to do. */
+    /* Empty the data directory, as the leader's log message advises. */
     cluster_stop(cluster, cluster->target);
     cluster_wipe(cluster, cluster->target);
     cluster_start(cluster, cluster->target);
@@ -342,9 +349,10 @@ static void a_server_of_another_cluster_is_not_added(void **state)
     cluster_free(cluster);
 }
 
-/* --- being taken out --- */
+/* --- removal --- */
 
-/* Whether an operation failed by what may come in between on a machine that is busy. */
+/* Returns true for the transient failures that an unplanned election can cause on a busy
+ * machine. */
 static bool lost_by_the_way(const char *failure)
 {
     static const char *const texts[] = {"leadership transfer timeout",
@@ -359,9 +367,10 @@ static bool lost_by_the_way(const char *failure)
     return false;
 }
 
+/* Maximum number of retries after such a failure. */
 enum { ROUNDS_MAX = 20 };
 
-/* What an operator is told in the end. */
+/* Like operate(), but retries after transient failures. */
 static struct operation operate_in_the_end(struct cluster *cluster, int which,
                                            enum replica_operation what, const char *argument)
 {
@@ -374,7 +383,8 @@ static struct operation operate_in_the_end(struct cluster *cluster, int which,
     return operation;
 }
 
-/* Asks `via` for it until the next server leads: a busy machine may elect a third one meanwhile. */
+/* Asks server `via` to transfer leadership to the next server. Retries because a busy machine may
+ * elect the third server in the meantime. */
 static void move_leadership(struct cluster *cluster, int via)
 {
     for (int round = 0; round < ROUNDS_MAX; round++) {
@@ -392,9 +402,9 @@ static void move_leadership(struct cluster *cluster, int via)
     fail_msg("leadership was not moved in %d rounds", ROUNDS_MAX);
 }
 
-/* Takes a follower out through the other one, and starts it again. False if the leader did not stay
- * the same until the one that is out had had time enough to disturb: a busy machine does that, and
- * a new leader knows nothing of what its predecessor was asked. */
+/* Removes one follower by a request to the other follower, restarts it, and gives it time to
+ * disrupt the cluster. Returns false if the leader changed meanwhile. That can happen on a busy
+ * machine, and a new leader does not know about the removal request. */
 static bool removed_in_peace(struct cluster *cluster)
 {
     const int leader = cluster_leader(cluster);
@@ -428,8 +438,8 @@ static bool target_is_not_configured(struct cluster *cluster)
     return leader_of(cluster) >= 0 && !target_is_configured(cluster);
 }
 
-/* Symptom: a server that had left, or that an operator had taken out, had no leader for a minute
- * after it was started again: it was kept out as if it had never stopped. */
+/* Regression test: a server that had left or been removed had no leader for a minute after a
+ * restart. The ban on adding it again applied as if it had never stopped. */
 static void who_was_taken_out_comes_back_when_it_is_started_again(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -462,7 +472,7 @@ static void an_operator_removes_a_server_and_moves_leadership_through_any_server
     assert_string_equal(
         operate_in_the_end(cluster, 1, REPLICA_REMOVE_ADDRESS, "127.0.0.1:1").failure,
         "address \"127.0.0.1:1\" was not found in the Raft configuration");
-    /* The one that is out disturbs nobody, and is not taken back at once. */
+    /* The removed server does not disrupt the cluster and is not added again immediately. */
     for (uint32_t patience = 2; !removed_in_peace(cluster); patience++) {
         assert_true(patience <= ROUNDS_MAX);
         cluster_free(cluster);
@@ -518,7 +528,8 @@ static void a_dead_server_is_given_up_while_min_quorum_allows(void **state)
     set_min_quorum(cluster, 2);
     cluster_wait(cluster, target_is_out);
 
-    /* One of two is no minority: it keeps its place, or the other could decide alone. */
+    /* One of two voters is not a minority, so autopilot does not remove it. Otherwise the remaining
+     * server could decide alone. */
     cluster->target = 3 - cluster->target - cluster_leader(cluster);
     cluster_stop(cluster, cluster->target);
     cluster_wait(cluster, nobody_leads);
@@ -537,7 +548,8 @@ static void the_last_voter_stays(void **state)
 
 /* --- health --- */
 
-/* Symptom: one server of peers.json with a long name, and nobody heard how any of them were. */
+/* Regression test: a single long host name in peers.json made the health report for all servers
+ * undecodable. */
 static void a_server_with_the_longest_address_has_its_health_told(void **state)
 {
     struct raft_configuration configuration = {.count = 0};

@@ -1,6 +1,6 @@
-/* What other servers say of themselves is not trusted: an address is an IP address, because it is
- * dialled, and goes into the Raft configuration of all. And who is no server of this cluster is not
- * heard. */
+/* Tests that a server validates its peers. A peer's address must be an IP address, because servers
+ * connect to it and store it in the Raft configuration. Messages from anyone who is not a server of
+ * this cluster are ignored. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -19,9 +19,10 @@
 #include "server/net/link.h"
 #include "server/replica/peers.h"
 
+/* TURNS_MAX is the number of loop iterations after which a wait fails. */
 enum { TURNS_MAX = 60000, PING = LINK_TYPE_FIRST };
 
-/* A server of which there is only its port for others, and one that speaks to it. */
+/* The peer listener of one server, and a second party (the speaker) that connects to it. */
 struct fixture {
     uv_loop_t loop;
     uv_timer_t tick;
@@ -108,7 +109,8 @@ static void listen_for_peers(struct fixture *fixture)
     struct errmsg err = {""};
     int rc = -1;
 
-    for (int attempt = 0; attempt < 20 && rc != 0; attempt++) { /* Somebody may be faster. */
+    /* Another process may take the port first. */
+    for (int attempt = 0; attempt < 20 && rc != 0; attempt++) {
         fixture->port = free_port();
         rc = peers_new(&fixture->loop, "127.0.0.1", fixture->port, &self, &peer_handlers,
                        &fixture->peers, &err);
@@ -157,7 +159,7 @@ static void dial(struct fixture *fixture)
                      0);
 }
 
-/* Until one of the speaker's counts is not 0. */
+/* Runs the loop until `*count` is nonzero. */
 static void wait_for(struct fixture *fixture, const unsigned *count)
 {
     for (int i = 0; i < TURNS_MAX && *count == 0; i++) {
@@ -177,12 +179,13 @@ static void who_has_no_ip_address_is_not_let_in(void **state)
     assert_int_equal(fixture->ups, 0);
 }
 
-/* Symptom: whoever found the server port could speak Raft, and take the leader away. */
+/* Regression test: anyone who could reach the server port could send Raft messages and depose the
+ * leader. */
 static void only_servers_of_the_cluster_are_heard(void **state)
 {
     static const struct {
         const char *name;
-        uint8_t cluster; /* of the speaker; ours is 7 */
+        uint8_t cluster; /* the speaker's cluster ID; the listener's is 7 */
         bool dialled;
         unsigned frames;
     } cases[] = {
@@ -206,7 +209,7 @@ static void only_servers_of_the_cluster_are_heard(void **state)
         wait_for(fixture, &fixture->ups);
         assert_true(link_send(fixture->link, PING, SLICE_LITERAL("vote for me")));
         link_flush(fixture->link);
-        link_free(fixture->link); /* Its end is told after all that it sent. */
+        link_free(fixture->link); /* The listener sees the close only after the frame. */
         fixture->link = NULL;
         wait_for(fixture, &fixture->peer_downs);
         if (fixture->frames != cases[i].frames) {
@@ -225,6 +228,6 @@ int main(void)
         TEST(only_servers_of_the_cluster_are_heard),
     };
 #undef TEST
-    (void)signal(SIGPIPE, SIG_IGN); /* As the server does. */
+    (void)signal(SIGPIPE, SIG_IGN); /* The server ignores SIGPIPE too. */
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,5 +1,5 @@
-/* Servers that lost what they had: one that was wiped has no vote until it has caught up, and what
- * an operator writes into peers.json is done once. */
+/* Tests recovery from data loss. A wiped server must not vote until it has caught up, and a
+ * peers.json file must be applied only once. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -12,7 +12,7 @@
 
 #include "tests/unit/support/replica_fixture.h"
 
-/* --- wiped --- */
+/* --- wiped servers --- */
 
 static bool target_has_a_place(struct cluster *cluster)
 {
@@ -29,11 +29,11 @@ static void a_wiped_server_does_not_make_a_cluster_of_its_own(void **state)
     (void)state;
     cluster_stop(cluster, wiped);
     cluster_wipe(cluster, wiped);
-    random_bytes(cluster->servers[wiped].self.id.bytes, UUID_BYTES); /* It was in that folder. */
+    /* The node ID was stored in the wiped directory. */
+    random_bytes(cluster->servers[wiped].self.id.bytes, UUID_BYTES);
     cluster_start(cluster, wiped);
-    /* The others take it in as a server that has no say yet. The one that it was before is taken
-     * out first: as a fourth voter that is dead it would make the next death a loss of the
-     * majority. */
+    /* The cluster adds the server as a non-voter, after first removing its old ID. If the old ID
+     * stayed as a dead fourth voter, the next failure would cost the cluster its majority. */
     cluster->target = wiped;
     cluster_wait(cluster, target_has_a_place);
     assert_int_equal(voters_of(cluster, wiped, ids), 2);
@@ -48,8 +48,8 @@ static bool target_is_not_fresh(struct cluster *cluster)
     return !cluster->servers[cluster->target].replica->fresh.active;
 }
 
-/* Two of three acknowledged; one of them loses its log. It must not help the third, which lacks
- * what was acknowledged, to become leader. */
+/* Two of three servers acknowledge a write, and then one of them loses its log. That server must
+ * not help elect the third server, which lacks the write. */
 static void a_wiped_server_under_its_old_id_does_not_vote(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -69,7 +69,7 @@ static void a_wiped_server_under_its_old_id_does_not_vote(void **state)
     cluster_start(cluster, behind);
     cluster_run(cluster, 2500);
     assert_int_equal(leader_of(cluster), -1);
-    /* Not after another start either. */
+    /* It must not vote after another restart either. */
     cluster_stop(cluster, wiped);
     cluster_start(cluster, wiped);
     cluster_run(cluster, 2000);
@@ -87,8 +87,9 @@ static bool target_has_caught_up(struct cluster *cluster)
     return target_is_not_fresh(cluster) && target_votes(cluster);
 }
 
-/* Whichever leads then: the subject becomes a follower of it that has acknowledged all. Else that
- * leader would have nothing to be mistaken about, and would send all from the beginning. */
+/* Makes a follower of the current leader the target, and returns true once the target has
+ * acknowledged the whole log. The test needs this so that the leader's match index for the target
+ * is wrong after the wipe. */
 static bool target_has_acknowledged(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
@@ -101,7 +102,7 @@ static bool target_has_acknowledged(struct cluster *cluster)
            progress.match_index == raft_last_index(cluster->servers[leader].replica->raft);
 }
 
-/* The leader when the subject lost its log, and its term. */
+/* The leader and its term at the time when the target lost its log. */
 static int wiped_under;
 static raft_term wiped_term;
 
@@ -114,8 +115,9 @@ static bool target_is_out_or_another_leads(struct cluster *cluster)
             (leader != wiped_under || cluster->servers[leader].replica->term != wiped_term));
 }
 
-/* The leader goes on thinking that it has what it once acknowledged, unless it is taken out. One
- * that is elected afterwards, which comes of a busy machine, thinks nothing of the kind. */
+/* The leader assumes that the wiped server still has the entries it once acknowledged, so the
+ * server must be removed and added again. That is unnecessary if a new leader is elected meanwhile,
+ * as can happen on a busy machine. */
 static void a_wiped_server_under_its_old_id_joins_as_a_new_one(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -134,9 +136,9 @@ static void a_wiped_server_under_its_old_id_joins_as_a_new_one(void **state)
     cluster_free(cluster);
 }
 
-/* --- fresh --- */
+/* --- servers that are catching up --- */
 
-/* Else a new cluster whose servers are started again amid bootstrapping would have no leader. */
+/* Otherwise a new cluster whose servers restart during bootstrapping could never elect a leader. */
 static void whom_a_server_chose_to_begin_with_has_its_vote_after_a_restart(void **state)
 {
     static const struct {
@@ -159,7 +161,8 @@ static void whom_a_server_chose_to_begin_with_has_its_vote_after_a_restart(void 
     assert_true(cluster->servers[0].replica->fresh.active);
     replica_fresh_chose(cluster->servers[0].replica, 7);
     replica_fresh_chose(cluster->servers[0].replica, 8);
-    /* Its log is empty still after the second start, so it takes the same again. */
+    /* The log is still empty after the second start, so the server accepts the same messages
+     * again. */
     for (int start = 1; start <= 2; start++) {
         cluster_stop(cluster, 0);
         cluster_start(cluster, 0);
@@ -181,7 +184,7 @@ static void catching_up_path(struct cluster *cluster, int which, char out[128])
     (void)snprintf(out, 128, "%s/catching-up", cluster->dirs[which]);
 }
 
-/* The file that says that a server does not vote. */
+/* Writes the marker file that keeps a server from voting until it has caught up. */
 static void write_catching_up(struct cluster *cluster, int which, const char *text)
 {
     char path[128];
@@ -194,7 +197,7 @@ static void write_catching_up(struct cluster *cluster, int which, const char *te
     assert_int_equal(fclose(file), 0);
 }
 
-/* Nobody has that file. */
+/* Returns true if no running server has the marker file. */
 static bool all_have_caught_up(struct cluster *cluster)
 {
     for (int i = 0; i < CLUSTER_SERVERS_MAX; i++) {
@@ -208,8 +211,8 @@ static bool all_have_caught_up(struct cluster *cluster)
     return true;
 }
 
-/* Else those who began the cluster would wait for a leader to catch up with, and none could come.
- */
+/* Otherwise the servers that bootstrapped the cluster would all wait to catch up with a leader, and
+ * none could be elected. */
 static void who_voted_to_begin_with_goes_on_voting_once_it_has_an_entry(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -227,9 +230,9 @@ static void who_voted_to_begin_with_goes_on_voting_once_it_has_an_entry(void **s
     cluster_free(cluster);
 }
 
-/* --- recovery by peers.json --- */
+/* --- recovery with peers.json --- */
 
-/* Names the servers 0 to count - 1 in the file of server `which`. */
+/* Writes a peers.json for server `which` that lists the first `count` servers. */
 static void write_peers(struct cluster *cluster, int which, int count)
 {
     char path[128];
@@ -247,9 +250,9 @@ static void write_peers(struct cluster *cluster, int which, int count)
     assert_int_equal(fclose(file), 0);
 }
 
-/* Symptom: a server that crashed before it had removed peers.json wrote its configuration again, in
- * a term far ahead of the others': with a log that was behind theirs it became their leader, and
- * what only they held was lost. */
+/* Regression test: a server that crashed before it removed peers.json appended the configuration
+ * again, in a term far ahead of the other servers'. It then became leader although its log was
+ * behind, and the entries that only the others had were lost. */
 static void a_recovery_that_was_cut_short_is_not_made_twice(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -264,19 +267,19 @@ static void a_recovery_that_was_cut_short_is_not_made_twice(void **state)
     last = raft_last_index(cluster->servers[0].replica->raft);
     term = raft_last_term(cluster->servers[0].replica->raft);
     cluster_stop(cluster, 0);
-    write_peers(cluster, 0, 2); /* As if it had not been removed. */
+    write_peers(cluster, 0, 2); /* Pretend that the file was not removed. */
     cluster_start(cluster, 0);
     assert_int_equal(raft_last_index(cluster->servers[0].replica->raft), last);
     assert_int_equal(raft_last_term(cluster->servers[0].replica->raft), term);
     cluster_stop(cluster, 0);
-    write_peers(cluster, 0, 1); /* The operator has thought better of it. */
+    write_peers(cluster, 0, 1); /* A file with different contents is applied. */
     cluster_start(cluster, 0);
     assert_int_equal(raft_last_index(cluster->servers[0].replica->raft), last + 1);
     assert_true(raft_last_term(cluster->servers[0].replica->raft) > term);
     cluster_free(cluster);
 }
 
-/* Puts a configuration behind all that a server's log has, as if from a leader. */
+/* Appends a configuration entry to a server's log, as if a leader had sent it. */
 static void log_append(struct replica *replica, const struct raft_configuration *configuration)
 {
     uint8_t bytes[RAFT_CONFIGURATION_BYTES_MAX];
@@ -290,8 +293,8 @@ static void log_append(struct replica *replica, const struct raft_configuration 
     assert_int_equal(wal_write(replica->wal, &write), WAL_OK);
 }
 
-/* Symptom: a server whose log held a change of the configuration that nobody else had, from a
- * leader that was lost, took no entry of the recovered cluster any more. */
+/* Regression test: a lost leader had replicated a configuration change to only one server. After
+ * recovery, that server rejected all entries from the new leader. */
 static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -318,7 +321,8 @@ static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **
     cluster_start(cluster, 0);
     replica = cluster->servers[0].replica;
     assert_int_equal(raft_last_index(replica->raft), message.prev_index + 2);
-    /* The other one leads: its log had entries of a later term. */
+    /* Simulate an append from the other server, which won the election because its log has entries
+     * of a later term. */
     message.from = peers_id(&cluster->servers[1].self.id);
     message.to = replica->id;
     message.term = raft_term_now(replica->raft) + 1;
@@ -332,8 +336,8 @@ static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **
     cluster_free(cluster);
 }
 
-/* Symptom: those who were left when the rest was lost had not all caught up; nobody was there to
- * catch up with, so they never voted, whatever peers.json said. */
+/* Regression test: some of the surviving servers were still catching up when the others were lost.
+ * With no leader to catch up with, they never voted, although peers.json listed them. */
 static void whom_peers_json_names_votes_though_it_has_not_caught_up(void **state)
 {
     struct cluster *cluster = cluster_new(3);

@@ -1,5 +1,6 @@
-/* Servers that form one cluster: that a write through any of them reaches all, that they go on when
- * the leader goes, what a pause of the process may not do, and what one turn of the loop takes. */
+/* Tests a cluster of servers: a write through any server reaches all of them, the cluster survives
+ * the loss of its leader, a process pause causes no stale read or lost session, and one loop
+ * iteration does bounded work. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -101,7 +102,7 @@ static void the_rest_goes_on_without_the_leader_and_it_catches_up(void **state)
     cluster_written(cluster);
     leader = cluster_leader(cluster);
     cluster_stop(cluster, leader);
-    /* Held inside until there is a new leader, not failed. */
+    /* The write is held until there is a new leader, instead of failing. */
     cluster_put(cluster, (leader + 1) % SERVERS, "after", "2");
     cluster_written(cluster);
     cluster_start(cluster, leader);
@@ -153,7 +154,7 @@ static void without_a_quorum_a_write_fails_after_the_hold_time(void **state)
     cluster_free(cluster);
 }
 
-/* --- a process that was stopped --- */
+/* --- process pauses --- */
 
 static void on_read_noted(void *context, enum replica_error error,
                           const struct replica_freshness *freshness)
@@ -165,7 +166,7 @@ static void on_read_noted(void *context, enum replica_error error,
     *answered = true;
 }
 
-/* Whether the leader answers a read at once. */
+/* Returns true if the leader serves a read immediately, using its lease. */
 static bool lease_answers(struct cluster *cluster)
 {
     struct replica *replica = cluster->servers[leader_of(cluster)].replica;
@@ -182,15 +183,16 @@ static bool a_lease_answers(struct cluster *cluster)
     return leader_of(cluster) >= 0 && lease_answers(cluster);
 }
 
-/* Symptom: a leader that is stopped amid a pass of the loop and goes on when another one leads
- * judged its lease by the clock that libuv read before the stop. Rule: dissertation 6.4.1. */
+/* Regression test: a leader that was paused in the middle of a loop iteration checked its lease
+ * against the time that libuv had cached before the pause. By then another server could be leader.
+ * See the Raft dissertation, section 6.4.1. */
 static void a_stopped_leader_does_not_answer_by_the_lease_of_before(void **state)
 {
     struct cluster *cluster = cluster_new(3);
 
     (void)state;
     cluster_wait(cluster, a_lease_answers);
-    (void)usleep((REPLICA_LEASE_MS + 200) * 1000); /* The loop does not see this time pass. */
+    (void)usleep((REPLICA_LEASE_MS + 200) * 1000); /* The loop's cached time does not advance. */
     assert_false(lease_answers(cluster));
     cluster_wait(cluster, a_lease_answers);
     cluster_free(cluster);
@@ -210,7 +212,7 @@ static void on_renewed(void *context, enum replica_error error, bool found)
     renewal->cluster->open--;
 }
 
-/* Whether the session lives, as server 0 says. */
+/* Renews the session through server 0 and returns true if it still exists. */
 static bool renew(struct cluster *cluster, const struct uuid *id)
 {
     struct renewal renewal = {.cluster = cluster};
@@ -221,7 +223,7 @@ static bool renew(struct cluster *cluster, const struct uuid *id)
     return renewal.found;
 }
 
-/* A session with a TTL of a second. */
+/* Creates a session with a TTL of one second. */
 static struct uuid create_session(struct cluster *cluster)
 {
     struct session session = {.name = SLICE_LITERAL("s"),
@@ -242,7 +244,8 @@ static struct uuid create_session(struct cluster *cluster)
     return session.id;
 }
 
-/* Some turns of the loop, without waiting in them: a renewal takes some, from the socket on. */
+/* Runs several loop iterations without blocking, about as many as a renewal needs after it arrives
+ * on a socket. */
 static void turn(struct cluster *cluster)
 {
     for (int pass = 0; pass < 20; pass++) {
@@ -250,8 +253,8 @@ static void turn(struct cluster *cluster)
     }
 }
 
-/* Symptom: a server without peers to step down for, stopped for as long as a session's timer still
- * ran, ended the session before it read the renewals that had been sent meanwhile. */
+/* Regression test: a single server, which never steps down, was paused until a session's timer
+ * expired. It then ended the session before it read the renewals sent during the pause. */
 static void a_pause_of_the_server_ends_no_session(void **state)
 {
     struct cluster *cluster = cluster_new(1);
@@ -259,14 +262,14 @@ static void a_pause_of_the_server_ends_no_session(void **state)
 
     (void)state;
     id = create_session(cluster);
-    (void)usleep(2500 * 1000); /* More than twice the TTL. */
+    (void)usleep(2500 * 1000); /* This is more than twice the TTL. */
     turn(cluster);
     assert_true(renew(cluster, &id));
     cluster_free(cluster);
 }
 
-/* Symptom: renewals wait for the state to be up to date, which it is not while the store is full:
- * every session ended for a full disk, as soon as there was space. */
+/* Regression test: renewals wait until the state is up to date, which never happens while the store
+ * is full. As soon as there was free space again, every session expired. */
 static void a_full_store_ends_no_session(void **state)
 {
     struct cluster *cluster = cluster_new(1);
@@ -285,8 +288,8 @@ static void a_full_store_ends_no_session(void **state)
     cluster_free(cluster);
 }
 
-/* Symptom: a session whose end was under way, because its time was over, was renewed: its holder
- * was told that it lived, and a moment later it did not. */
+/* Regression test: a session was renewed while its expiry was already being committed. The holder
+ * was told that the session was alive, and it ended a moment later. */
 static void a_session_that_is_about_to_end_is_not_renewed(void **state)
 {
     struct cluster *cluster = cluster_new(1);
@@ -296,20 +299,20 @@ static void a_session_that_is_about_to_end_is_not_renewed(void **state)
 
     (void)state;
     id = create_session(cluster);
-    session_timers_remove(replica->sessions.timers, &id); /* As it is taken out when it is due. */
+    session_timers_remove(replica->sessions.timers, &id); /* Expiry starts by removing the timer. */
     cluster->open++;
     replica_session_renew(replica, &id, NULL, on_renewed, &renewal);
     cluster_run(cluster, 500);
     assert_int_equal(cluster->open, 1);
 
-    /* It did not come to that. */
+    /* Pretend that the expiry failed, so the session survives. */
     assert_int_equal(session_timers_retry(replica->sessions.timers, &id, UINT64_MAX), 0);
     cluster_wait(cluster, all_is_answered);
     assert_true(renewal.found);
     cluster_free(cluster);
 }
 
-/* --- bounds of a turn --- */
+/* --- limits per loop iteration --- */
 
 static bool server_0_has_applied_all(struct cluster *cluster)
 {
@@ -319,8 +322,8 @@ static bool server_0_has_applied_all(struct cluster *cluster)
            replica->apply.index == raft_last_index(replica->raft);
 }
 
-/* Symptom: of a forwarded batch that did not fit what was left of a turn, the rest was dropped, but
- * the whole was answered as logged. */
+/* Regression test: if a forwarded batch exceeded what was left of an iteration's limit, the excess
+ * commands were dropped, but the whole batch was reported as logged. */
 static void a_forwarded_batch_goes_into_the_log_as_a_whole(void **state)
 {
     static const uint32_t counts[] = {REPLICA_TURN_COMMANDS_MAX, MESSAGE_COMMANDS_MAX, 1, 2000,
@@ -332,7 +335,7 @@ static void a_forwarded_batch_goes_into_the_log_as_a_whole(void **state)
     struct store_txn txn;
 
     (void)state;
-    replica->writes.start_pending = true; /* As in the first turn of a term. */
+    replica->writes.start_pending = true; /* Simulate the first iteration of a new term. */
     for (size_t batch = 0; batch < sizeof(counts) / sizeof(counts[0]); batch++) {
         struct buffer payload = {0};
         struct buffer command = {0};

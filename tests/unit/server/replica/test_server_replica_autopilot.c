@@ -1,4 +1,4 @@
-/* Whom autopilot takes out because its log is lost. */
+/* Tests when autopilot removes a server because the server has lost its log. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -31,8 +31,9 @@ static bool leader_has_watched_all_four(struct cluster *cluster)
     return true;
 }
 
-/* Has autopilot look now; returns whom it would take out, if the log of `id` had not been in order
- * for `fresh_ms`. What the others' health and gossip are at this moment is not the question. */
+/* Runs autopilot now and returns the server that it would remove if server `id` had been catching
+ * up for `fresh_ms`. All servers are treated as healthy, so that their current status does not
+ * affect the result. */
 static raft_id removal_after(struct replica *replica, raft_id id, uint64_t fresh_ms)
 {
     const uint64_t now_ms = replica_now_ms(replica);
@@ -52,9 +53,9 @@ static raft_id removal_after(struct replica *replica, raft_id id, uint64_t fresh
     return replica_autopilot_removal(replica, now_ms);
 }
 
-/* Symptom: a server that joins was told of by others before it spoke itself. That counted as a log
- * in order, so that it was taken for one that had lost its log, and taken out, when it needed more
- * than ten seconds to catch up. */
+/* Regression test: autopilot learned of a joining server before that server had sent its own
+ * status, and assumed that its log was complete. If the server then took more than ten seconds to
+ * catch up, autopilot treated it as wiped and removed it. */
 static void a_server_that_joins_may_take_its_time_to_catch_up(void **state)
 {
     struct cluster *cluster =
@@ -70,14 +71,14 @@ static void a_server_that_joins_may_take_its_time_to_catch_up(void **state)
         (struct replica_peer_status *)(uintptr_t)replica_peer_status_of(replica, id);
 
     memset(&replica->autopilot.servers, 0, sizeof(replica->autopilot.servers));
-    replica->autopilot.count = 0; /* It is seen for the first time. */
-    peer_status->id = 0;          /* It has said nothing yet. */
+    replica->autopilot.count = 0; /* Autopilot sees the server for the first time. */
+    peer_status->id = 0;          /* The server has not sent its status yet. */
     assert_int_equal(removal_after(replica, id, 0), 0);
-    peer_status->id = id; /* It speaks, and has not caught up, for long. */
+    peer_status->id = id; /* It now reports that it is catching up. */
     peer_status->said.fresh = true;
     assert_int_equal(removal_after(replica, id, 2 * REPLICA_WIPED_MS), 0);
 
-    /* Once its log was in order, it may only be lost. */
+    /* A server that had caught up and is catching up again must have lost its log. */
     peer_status->said.fresh = false;
     assert_int_equal(removal_after(replica, id, 0), 0);
     peer_status->said.fresh = true;

@@ -1,5 +1,6 @@
-/* What a busy server does once for many: one message for a batch of writes, one commit of the store
- * for several batches, one question for many reads. No reader may notice. */
+/* Tests batching on a busy server: one message for many writes, one store commit for several
+ * batches, and one leader confirmation for many reads. The batching must be invisible to
+ * readers. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -19,7 +20,7 @@ enum { MANY = 100, TRIES = 50 };
 struct count {
     struct store *store;
     enum store_table table;
-    uint64_t records; /* UINT64_MAX: they could not be read */
+    uint64_t records; /* UINT64_MAX if the table could not be read */
 };
 
 static void *count_records(void *argument)
@@ -34,7 +35,8 @@ static void *count_records(void *argument)
     return NULL;
 }
 
-/* As the loop sees the first server's table, or a DNS thread. */
+/* Counts the records in a table of server 0, either on the loop thread or on another thread, as DNS
+ * would. */
 static uint64_t records(struct cluster *cluster, enum store_table table, bool other_thread)
 {
     struct count count = {cluster->servers[0].store, table, UINT64_MAX};
@@ -54,8 +56,8 @@ static bool is_committed(struct cluster *cluster)
     return !cluster->servers[0].replica->apply.batch.open;
 }
 
-/* Writes new keys until one is acknowledged and not committed: the server's own reads may come
- * between. Returns how many keys there are. */
+/* Writes new keys until one is acknowledged but not yet committed to the store, and returns the
+ * number of keys. This can take several tries, because the server's own reads force a commit. */
 static uint64_t put_uncommitted(struct cluster *cluster)
 {
     uint64_t keys = records(cluster, STORE_KV, false);
@@ -115,7 +117,7 @@ struct reading {
     struct replica_read read;
     struct cluster *cluster;
     enum replica_error error;
-    uint64_t keys; /* that a worker would find */
+    uint64_t keys; /* number of keys visible to another thread */
 };
 
 static void on_read(void *context, enum replica_error error,
@@ -155,7 +157,8 @@ static void an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it
     cluster_free(cluster);
 }
 
-/* Reads that come while a question for many is out get a question of their own. */
+/* Reads that arrive while a shared leader confirmation is pending must wait for a new
+ * confirmation. */
 static void reads_that_gather_see_all_earlier_writes(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -187,8 +190,9 @@ static bool follower_has_all(struct cluster *cluster)
     return all_is_answered(cluster) && all_stores_equal(cluster);
 }
 
-/* The core asked the log how many entries fit a message before the log had them. So each entry went
- * alone, and no more than REPLICA_INFLIGHT_MAX writes were on their way to a follower. */
+/* Regression test: the Raft core asked the log how many entries fit into a message before the log
+ * had those entries. Each entry was therefore sent alone, and at most REPLICA_INFLIGHT_MAX writes
+ * were in flight to a follower. */
 static void a_batch_of_writes_is_one_message(void **state)
 {
     struct cluster *cluster =
@@ -200,7 +204,7 @@ static void a_batch_of_writes_is_one_message(void **state)
     cluster_put(cluster, leader, "key", "first");
     cluster_wait(cluster, follower_has_all);
     const uint64_t before =
-        atomic_load(&follower->log.durable_sequence); /* One for each message. */
+        atomic_load(&follower->log.durable_sequence); /* The sequence advances once per message. */
 
     for (size_t i = 0; i < MANY; i++) {
         cluster_put(cluster, leader, "key", "x");
@@ -254,7 +258,8 @@ static void on_health(void *context, const char *failure, struct slice answer)
     assert_null(failure);
 }
 
-/* As HTTP does for a pipelined request, or after it has looked a token up. */
+/* Issues new requests from a completion callback, as the HTTP server does for a pipelined request
+ * or after a token lookup. */
 static void ask_again_later_in_the_turn(void *context, enum replica_error error,
                                         const struct command_result *result)
 {
@@ -267,7 +272,7 @@ static void ask_again_later_in_the_turn(void *context, enum replica_error error,
     while (replica_clock_ms(replica) == turn_ms) {
         (void)sched_yield();
     }
-    replica->loop.last_sweep_ms = 0; /* This turn looks for what has timed out. */
+    replica->loop.last_sweep_ms = 0; /* Make this iteration check for timeouts. */
     cluster_put(cluster, 0, "late", "x");
     replica_session_renew(replica, &(struct uuid){{1}}, NULL, on_renewed, cluster);
     replica_operate(replica, REPLICA_HEALTH, SLICE_EMPTY, on_health, cluster);

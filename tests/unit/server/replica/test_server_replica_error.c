@@ -1,5 +1,5 @@
-/* The texts of the replica's errors: servers tell each other the text, so that none may stand for
- * two errors. */
+/* Tests the texts of the replica's errors. Servers send errors to each other as text, so each text
+ * must identify exactly one error. */
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,4 +1,5 @@
-/* Each server tells the others whom it holds for failed; whoever leads counts the voters. */
+/* Tests failure reports. Each server tells the others which members it cannot reach, and the leader
+ * counts the voters that report each member. */
 
 #include <setjmp.h>
 #include <signal.h>
@@ -12,7 +13,7 @@
 
 static const struct uuid members[] = {{{1}}, {{2}}, {{3}}, {{9}}};
 
-/* How many voters accuse the member, as that server sees it. */
+/* Returns the number of voters that report the member as failed, as seen by server `which`. */
 static size_t reporters(struct cluster *cluster, int which, int member)
 {
     size_t voters;
@@ -68,7 +69,7 @@ static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
     assert_int_equal(reporters(cluster, 2, 3), 0);
     assert_int_equal(told, 2);
 
-    /* One that starts again is told by the others when they connect. */
+    /* A restarted server receives the reports again when the others reconnect. */
     cluster_stop(cluster, 2);
     cluster_start(cluster, 2);
     cluster_wait(cluster, all_hear_two_against_the_first);
@@ -79,7 +80,8 @@ static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
     cluster_free(cluster);
 }
 
-/* Else a dead server would convince the leader together with one that has a bad link. */
+/* Otherwise an old report from a dead server and a report from a server with a bad link could form
+ * a majority. */
 static void the_word_of_a_silent_server_does_not_count(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -94,7 +96,7 @@ static void the_word_of_a_silent_server_does_not_count(void **state)
     }
     assert_int_equal(reporters(cluster, 2, 0), 0);
     report_failures(cluster, 2, 0, 1);
-    assert_int_equal(reporters(cluster, 2, 0), 1); /* Its own does. */
+    assert_int_equal(reporters(cluster, 2, 0), 1); /* The server's own report still counts. */
     cluster_free(cluster);
 }
 

@@ -1,7 +1,9 @@
-/* Commands that go through many records: a worker applies them, and what waits for them learns of
- * it as ever. Symptom: the deletion of a large tree, or the end of a session with many locks, held
- * the loops of all servers for seconds. Heartbeats were late, the leader was given up, and nobody
- * read or wrote until there was another one. */
+/* Tests commands that touch many records. A worker thread applies them, and their callbacks and
+ * watches must fire as usual.
+ *
+ * Deleting a large tree, or ending a session with many locks, used to block the event loops of all
+ * servers for seconds. Heartbeats were late, the leader was deposed, and reads and writes stopped
+ * until the next election. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -18,9 +20,9 @@ enum { KEYS = REPLICA_TURN_RECORDS_MAX + 100 };
 
 static const struct uuid session_id = {{1, 2, 3}};
 
-/* A command at work on server 0: whether it went to a worker, and what came of it. */
+/* The progress of a command on server 0: whether it went to a worker (`held`), and its result. */
 struct work {
-    struct watch watch; /* first: on_wake finds the rest behind it */
+    struct watch watch; /* must be first, because on_wake() casts it */
     bool held;
     bool done;
     bool ok;
@@ -43,8 +45,8 @@ static void on_done(void *context, enum replica_error error, const struct comman
     work->answer_bytes = command_answer(result).size;
 }
 
-/* Has server 0 do it, while `key` is waited for. The loop is looked at after each of its turns: a
- * worker's end comes in a later one than its start. */
+/* Runs the command on server 0 while `key` is watched. Checking `held` after every loop iteration
+ * is enough, because a worker always finishes in a later iteration than it starts. */
 static void run(struct cluster *cluster, struct work *work, struct buffer *command, const char *key)
 {
     struct cluster_server *server = &cluster->servers[0];
@@ -122,7 +124,7 @@ static void a_large_tree_is_deleted_beside_the_loop(void **state)
     assert_true(work.woken);
     assert_int_equal(count(cluster, STORE_KV), 0);
 
-    /* A small one is a matter of the turn. */
+    /* A small tree is deleted on the loop thread. */
     cluster_put(cluster, 0, "tree/1", "v");
     cluster_written(cluster);
     command_encode_kv(&command, COMMAND_KV_DELETE_PREFIX, SLICE_LITERAL("tree/"), SLICE_EMPTY, 0, 0,
@@ -156,7 +158,7 @@ static void a_transaction_that_goes_through_a_large_tree_is_answered(void **stat
     command_encode_txn(&command, buffer_slice(&encoded));
     run(cluster, &work, &command, "tree/77");
     assert_true(work.held);
-    assert_false(work.ok); /* The key that it gets is gone: all stays as it was. */
+    assert_false(work.ok); /* The get finds its key deleted, so the transaction rolls back. */
     assert_false(work.woken);
     assert_true(work.answer_bytes > 0);
     assert_int_equal(count(cluster, STORE_KV), KEYS);

@@ -1,6 +1,6 @@
-/* Whom a leader hands over to: not to who is short of space when it has none itself, not to who has
- * lost its log; and where nobody has space leadership stays where it is. And which writes a leader
- * without space takes from others. */
+/* Tests leadership transfer when disk space runs out. A leader without space does not transfer to a
+ * server that is also short of space or has lost its log, and it stays leader if no server has
+ * space. The tests also cover which forwarded writes such a leader accepts. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -14,13 +14,13 @@
 #include "kv/kv.h"
 #include "tests/unit/support/replica_fixture.h"
 
-/* As the log says it when no segment can be made any more. */
+/* Sets or clears the flag by which the log reports that it cannot create another segment. */
 static void fill(struct cluster *cluster, int which, bool full)
 {
     atomic_store(&cluster->servers[which].replica->log.full, full);
 }
 
-/* The leader has heard that cluster->subject is short of space, or is not any more. */
+/* Returns true if there is a leader and it does not consider the target short of space. */
 static bool leader_counts_on_target(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
@@ -39,7 +39,7 @@ static bool target_leads(struct cluster *cluster)
     return leader_of(cluster) == cluster->target && all_know_a_leader(cluster);
 }
 
-/* Those of three that are not the leader, the one with the lower number first. */
+/* Returns the two followers of a three-server cluster. `first` has the lower Raft ID. */
 static void followers_of(struct cluster *cluster, int leader, int *first, int *second)
 {
     *first = (leader + 1) % 3;
@@ -50,8 +50,8 @@ static void followers_of(struct cluster *cluster, int leader, int *first, int *s
     }
 }
 
-/* Writes a key. A busy machine may elect a server without space, which refuses until it has handed
- * over again. */
+/* Writes a key, with retries. On a busy machine a server without space may be elected, and it
+ * rejects writes until it has transferred leadership. */
 static void put_in_the_end(struct cluster *cluster, int which, const char *key)
 {
     for (int round = 0; round < 600; round++) {
@@ -85,7 +85,8 @@ static void a_leader_without_space_hands_over_to_a_server_that_has_it(void **sta
     cluster_wait(cluster, target_leads);
     put_in_the_end(cluster, second, "after");
 
-    /* The new one hears of both, and keeps to who has space again. */
+    /* The new leader learns that both other servers are short of space. When it runs out too, it
+     * transfers to the one that has space again. */
     cluster->target = leader;
     cluster_wait(cluster, leader_does_not_count_on_target);
     fill(cluster, first, false);
@@ -96,7 +97,8 @@ static void a_leader_without_space_hands_over_to_a_server_that_has_it(void **sta
     cluster_free(cluster);
 }
 
-/* Of the server behind cluster->subject, whoever leads. */
+/* Returns the replica of the server that follows the target in the array, whether or not it is the
+ * leader. */
 static struct replica *neighbour_of_target(struct cluster *cluster)
 {
     return cluster->servers[(cluster->target + 1) % 3].replica;
@@ -113,8 +115,9 @@ static bool neighbour_counts_on_target(struct cluster *cluster)
     return !neighbour_does_not_count_on_target(cluster);
 }
 
-/* The connection to who is short broke, but not the one from there: nothing tells it to speak. Or
- * its last word was lost. */
+/* A server's view of a peer's free space can be wrong if only the connection to that peer broke, so
+ * that the peer sees no reason to resend, or if the peer's last update was lost. The view must
+ * correct itself. */
 static void what_is_known_of_anothers_space_comes_right_again(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -141,7 +144,8 @@ static bool leader_counts_on_nobody(struct cluster *cluster)
     return leader >= 0 && cluster->servers[leader].replica->space.short_count == 2;
 }
 
-/* So that whoever is elected knows that there is nobody to hand over to. */
+/* Returns true if every server knows that both others are short of space, so that no leader would
+ * try a transfer. */
 static bool each_counts_on_nobody(struct cluster *cluster)
 {
     for (int i = 0; i < 3; i++) {
@@ -173,7 +177,7 @@ static void where_nobody_has_space_the_leader_stays_and_takes_writes_when_it_has
     for (int i = 0; i < 3; i++) {
         tries[i] = cluster->servers[i].replica->space.tries;
     }
-    cluster_run(cluster, 3000); /* Some times as long as it takes to ask again. */
+    cluster_run(cluster, 3000); /* This is several times the retry interval. */
     for (int i = 0; i < 3; i++) {
         assert_int_equal(cluster->servers[i].replica->space.tries, tries[i]);
         fill(cluster, i, false);
@@ -193,10 +197,9 @@ static bool target_follows_a_full_leader(struct cluster *cluster)
            place_of(cluster, cluster->target, cluster->target) != NULL;
 }
 
-/* Symptom: while the leader's state was full, a delete, or the end of a session, that reached a
- * follower together with a write that grows was refused with it. Cause: what is forwarded together
- * is refused as a whole. Rule: each command is judged by itself, as the leader judges those of its
- * own clients. */
+/* Regression test: a leader whose state was full rejected a forwarded batch as a whole. A delete or
+ * a session destroy therefore failed if it shared a batch with a write that needs space. Each
+ * command must be accepted or rejected on its own, as it is for the leader's own clients. */
 static void a_full_leader_judges_what_is_forwarded_together_one_by_one(void **state)
 {
     static const char key[] = "gone";
@@ -211,8 +214,8 @@ static void a_full_leader_judges_what_is_forwarded_together_one_by_one(void **st
     cluster_stop(cluster, 0);
     cluster->servers[0].options.state_bytes_max = REPLICA_STATE_RESERVE_BYTES;
     cluster_start(cluster, 0);
-    cluster->plan.expect = 3;                /* The next one makes no cluster of its own. */
-    cluster->target = cluster_grow(cluster); /* Which has space, and no vote. */
+    cluster->plan.expect = 3; /* Keep the next server from bootstrapping its own cluster. */
+    cluster->target = cluster_grow(cluster); /* The new server has space but no vote. */
     cluster_wait(cluster, target_follows_a_full_leader);
 
     struct replica *follower = cluster->servers[cluster->target].replica;
@@ -226,7 +229,8 @@ static void a_full_leader_judges_what_is_forwarded_together_one_by_one(void **st
     cluster_propose(cluster, cluster->target, &command);
     buffer_deinit(&command);
     cluster_wait(cluster, all_is_answered);
-    assert_true(follower->last_request >= asked + 1 + 4); /* Together, and then one by one. */
+    /* The four commands were sent as a batch, then one by one. */
+    assert_true(follower->last_request >= asked + 1 + 4);
     assert_int_equal(cluster->writes_failed, 2);
     assert_non_null(strstr(cluster->write_failure, "no space left for the state"));
     struct store_txn txn;
@@ -256,7 +260,8 @@ static void on_handed_over(void *context)
     cluster->open--;
 }
 
-/* Its log was all there when the leader last heard of it, and is lost now: it would not stand. */
+/* The follower's log was complete when it last acknowledged an entry, but is now lost. It would not
+ * start an election if it were asked to take over. */
 static void who_has_lost_its_log_is_not_handed_leadership(void **state)
 {
     struct cluster *cluster =
@@ -272,13 +277,13 @@ static void who_has_lost_its_log_is_not_handed_leadership(void **state)
     followers_of(cluster, leader, &first, &second);
     struct replica *fresh = cluster->servers[first].replica;
 
-    fresh->fresh.active = true; /* And has not caught up with this leader yet. */
+    fresh->fresh.active = true; /* It has not caught up with this leader yet. */
     fresh->fresh.term = fresh->term;
     fresh->fresh.index = UINT64_MAX;
     cluster->target = first;
     cluster_wait(cluster, leader_sees_that_target_is_fresh);
     cluster->target = second;
-    /* The first try may be given up: on a busy machine an election takes longer than it waits. */
+    /* Retry, because on a busy machine the election can outlast the transfer timeout. */
     for (int round = 0; round < 600 && !target_leads(cluster); round++) {
         assert_int_not_equal(leader_of(cluster), first);
         if (leader_of(cluster) == leader && cluster->open == 0) {
@@ -301,7 +306,8 @@ static void count_failures(void *context, const struct log_event *event)
     }
 }
 
-/* Symptom: a follower without room for the leader's snapshot logged an error every second. */
+/* Regression test: a follower without disk space for the leader's snapshot logged an error every
+ * second. */
 static void a_snapshot_that_cannot_be_received_is_told_of_once(void **state)
 {
     struct cluster *cluster = cluster_new(1);

@@ -1,6 +1,6 @@
-/* Writes of a newer version in the log of a server that does not know them: it stops, without
- * having applied anything of them, and goes on once it knows them. What is no command in any
- * version does not get into the log. */
+/* Tests a server whose log contains commands from a newer version. The server must stop without
+ * applying any part of such a command, and continue once it understands the command. Malformed
+ * commands must never enter the log. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -19,9 +19,10 @@
 #include "server/base/random.h"
 #include "server/replica/replica_internal.h"
 
+/* The longest that a test waits for the server, and the most stderr output that it captures. */
 enum { WAIT_MS_MAX = 120000, TEXT_BYTES_MAX = 8192 };
 
-/* A cluster of one. */
+/* A single-server cluster. */
 struct alone {
     uv_loop_t loop;
     struct watch_table *watches;
@@ -100,10 +101,10 @@ static void alone_remove(struct alone *alone)
     assert_int_equal(system(command), 0);
 }
 
-/* Where the loop runs until something has happened. */
+/* The result of a write, for which alone_write() waits. */
 struct write {
     bool done;
-    char failure[ERRMSG_BYTES_MAX]; /* "": none */
+    char failure[ERRMSG_BYTES_MAX]; /* empty on success */
 };
 
 static void on_written(void *context, enum replica_error error, const struct command_result *result)
@@ -148,7 +149,8 @@ static void alone_put(struct alone *alone, const char *key, struct write *write)
     buffer_deinit(&command);
 }
 
-/* Reads the store of a server that does not run. */
+/* Opens the store of a stopped server and returns its applied index. Sets `*found` if `key`
+ * exists. */
 static uint64_t alone_applied(const struct alone *alone, const char *key, bool *found)
 {
     char path[96], boot_id[64] = "";
@@ -160,7 +162,8 @@ static uint64_t alone_applied(const struct alone *alone, const char *key, bool *
     uint64_t term, index;
     bool wiped;
 
-    FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re"); /* Else the store begins anew. */
+    /* Without the right boot ID, the store would be wiped. */
+    FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re");
     assert_non_null(file);
     assert_non_null(fgets(boot_id, sizeof(boot_id), file));
     boot_id[strcspn(boot_id, "\n")] = 0;
@@ -181,8 +184,8 @@ static void on_durable(void *context, uint64_t sequence)
     (void)sequence;
 }
 
-/* As a leader of another version would: puts a command behind what the log has, or in the place of
- * entry `at` and of what follows it. */
+/* Writes a command into the log, as a leader of another version would, and returns its index. If
+ * `at` is 0, the command is appended; otherwise it replaces the entries from `at` on. */
 static uint64_t alone_append(const struct alone *alone, struct slice command, raft_index at)
 {
     char path[96], message[WAL_ERROR_BYTES_MAX];
@@ -206,8 +209,8 @@ static uint64_t alone_append(const struct alone *alone, struct slice command, ra
     return index;
 }
 
-/* Runs the server in a process of its own until that ends, by itself or by an alarm; returns what
- * it wrote to stderr. */
+/* Runs the server in a child process, which must exit before an alarm kills it. Returns the exit
+ * status and stores the stderr output in `text`. */
 static int alone_run(struct alone *alone, char *text)
 {
     int pipe_ends[2];
@@ -297,7 +300,7 @@ static void a_server_stops_at_a_write_of_a_newer_version_and_goes_on_when_it_kno
         assert_true(found);
     }
 
-    /* Now it knows it. */
+    /* Simulate an upgrade by replacing the entry with a known command. */
     buffer_clear(&command);
     command_encode_kv(&command, COMMAND_KV_SET, SLICE_LITERAL("after"), SLICE_EMPTY, 0, 0, NULL);
     assert_int_equal(alone_append(&alone, buffer_slice(&command), index), index);
@@ -311,7 +314,7 @@ static void a_server_stops_at_a_write_of_a_newer_version_and_goes_on_when_it_kno
     alone_remove(&alone);
 }
 
-/* Else one client could stop all servers for good. */
+/* Otherwise a single client could stop all servers permanently. */
 static void what_is_no_command_does_not_get_into_the_log(void **state)
 {
     struct alone alone;

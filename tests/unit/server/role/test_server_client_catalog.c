@@ -1,5 +1,5 @@
-/* A client agent's way into the catalog: over the server port of a real HTTP server, in one
- * process. */
+/* Tests how a client agent reads and writes the catalog, through the server port of a real HTTP
+ * server in the same process. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -18,7 +18,7 @@ struct fixture {
     struct port *port;
     struct upstream *upstream;
     struct client_catalog catalog;
-    char said[1024]; /* what was told, a line each */
+    char said[1024]; /* the callbacks so far, one per line */
 };
 
 static void say(struct fixture *fixture, const char *format, ...)
@@ -166,7 +166,7 @@ static const char *write_service(struct fixture *fixture, const char *address)
 {
     fixture->said[0] = '\0';
     send_service(fixture, address, "web");
-    assert_string_equal(fixture->said, ""); /* Never from inside the call. */
+    assert_string_equal(fixture->said, ""); /* The callback never runs from within the call. */
     turn_until(&fixture->http, fixture->said[0] != '\0');
     return fixture->said;
 }
@@ -188,7 +188,8 @@ static void what_is_written_is_read_again(void **state)
     assert_string_equal(fetch(fixture, "agent1"), "node Agent1 10.0.0.1\ndone \n");
 }
 
-/* The agent sends a failed write again, and asks the catalog why it refuses one. */
+/* The agent must be able to distinguish the two. It resends a write that failed, but consults the
+ * catalog when a write was refused. */
 static void a_refusal_is_no_failure(void **state)
 {
     struct fixture *fixture = *state;
@@ -203,7 +204,8 @@ static void a_refusal_is_no_failure(void **state)
     assert_string_equal(fetch(fixture, "agent1"), "done No known Consul servers\n");
 }
 
-/* Each call of the agent frees memory when it is answered. */
+/* Every pending call must complete at shutdown, because the agent frees the call's memory in its
+ * callback. */
 static void all_is_answered_at_the_end(void **state)
 {
     struct fixture *fixture = *state;

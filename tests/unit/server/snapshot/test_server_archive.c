@@ -1,4 +1,5 @@
-/* Archives: what is saved can be restored, and anything else is refused with a reason. */
+/* Tests snapshot archives. A saved archive can be read back, and any other input is rejected with a
+ * reason. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -34,7 +35,7 @@ static void put(struct fixture *fixture, uint64_t index, const char *key, struct
     buffer_deinit(&command);
 }
 
-/* As archive_open, of bytes. */
+/* Like archive_open(), but reads the archive from memory. */
 static int open_bytes(struct slice bytes, const char *folder, uint64_t limit,
                       struct archive **archive, struct errmsg *err)
 {
@@ -48,8 +49,8 @@ static int open_bytes(struct slice bytes, const char *folder, uint64_t limit,
     return rc;
 }
 
-/* In the fixture's folder, which must be empty in the end: nothing is left of the work. An archive
- * of two keys; the second value is larger than one piece of anything. */
+/* Saves an archive of two keys to `out`. The second value is large enough to span several chunks.
+ * Temporary files go to the fixture's directory, which must be empty when the test ends. */
 static void save(struct fixture *fixture, struct buffer *out)
 {
     struct buffer large = {0};
@@ -140,7 +141,8 @@ static void what_is_no_whole_archive_is_refused_with_a_reason(void **state)
     for (size_t cut = 1; cut < bytes.size; cut += bytes.size / 50) {
         refused(fixture.dir, slice_from(bytes.data, cut), 1 << 20, "fail");
     }
-    /* The large value, which does not compress: elsewhere a flipped bit may mean the same bytes. */
+    /* Flip bits only within the large, incompressible value. Elsewhere a changed bit may still
+     * decompress to the same bytes. */
     for (size_t at = 4096; at + 8192 < bytes.size; at += bytes.size / 200) {
         bytes.data[at] ^= 0x10;
         refused(fixture.dir, buffer_slice(&bytes), 1 << 20, "fail");
@@ -150,7 +152,7 @@ static void what_is_no_whole_archive_is_refused_with_a_reason(void **state)
     fixture_close(&fixture);
 }
 
-/* Packs again what the archive has unpacked, and zeros behind it. */
+/* Decompresses the archive, appends `tail` zero bytes, and compresses the result again. */
 static void pack_with_tail(struct slice bytes, size_t tail, struct buffer *out)
 {
     enum { SPACE = 8 << 20 };
@@ -188,7 +190,7 @@ static void little_may_follow_the_end(void **state)
     (void)state;
     fixture_open(&fixture);
     save(&fixture, &bytes);
-    pack_with_tail(buffer_slice(&bytes), 10240, &packed); /* As tar(1) pads. */
+    pack_with_tail(buffer_slice(&bytes), 10240, &packed); /* tar(1) pads archives like this. */
     assert_int_equal(open_bytes(buffer_slice(&packed), fixture.dir, 1 << 20, &archive, &err), 0);
     archive_free(archive);
     pack_with_tail(buffer_slice(&bytes), 4 << 20, &packed);

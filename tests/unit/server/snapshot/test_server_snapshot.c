@@ -1,5 +1,5 @@
-/* Snapshots: what is written is what is loaded, equal states give equal files, and no damage goes
- * unnoticed. */
+/* Tests snapshot files. Loading restores exactly the state that was written, equal states produce
+ * equal files, and all corruption is detected. */
 
 #include <pthread.h>
 #include <setjmp.h>
@@ -56,7 +56,7 @@ static void check_same(const struct snapshot_meta *a, const struct snapshot_meta
     }
 }
 
-/* --- there and back --- */
+/* --- writing and loading --- */
 
 static void test_what_is_loaded_is_what_was_written(void **state)
 {
@@ -77,14 +77,15 @@ static void test_what_is_loaded_is_what_was_written(void **state)
         assert_int_equal(latest.configuration.count, 2);
 
         fixture_init(&other);
-        snapshot_fill(other.store, 77, 60, false, 1, 1); /* Must all go. */
+        snapshot_fill(other.store, 77, 60, false, 1, 1); /* The load must remove all of these. */
         check_snapshot(&fixture, snapshot_load(fixture.dir, &meta, other.store, NULL, &fixture.err),
                        SNAPSHOT_OK);
         assert_int_equal(snapshot_sum(other.store, &term, &index), sum);
         assert_int_equal(term, 3 + i);
         assert_int_equal(index, 100 + i);
 
-        /* The store lives on: counts, long keys, and what is written afterwards. */
+        /* The loaded store must be fully usable: its counts are right, and later writes, including
+         * long keys, give the same state as in the original. */
         struct store_txn txn;
         check_ok(store_write_begin(other.store, &txn));
         for (int table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
@@ -99,7 +100,7 @@ static void test_what_is_loaded_is_what_was_written(void **state)
         assert_int_equal(snapshot_sum(other.store, &term, &index),
                          snapshot_sum(fixture.store.store, &term, &index));
         fixture_deinit(&other);
-        /* Begin the next row with an empty store. */
+        /* Start the next case with an empty store. */
         fixture_deinit(&fixture.store);
         fixture_init(&fixture.store);
     }
@@ -114,7 +115,8 @@ static void test_equal_states_give_equal_bytes(void **state)
 
     fixture_deinit(&fixture.store);
     fixture_init(&fixture.store);
-    snapshot_fill(fixture.store.store, 6, 350, false, 1, 20); /* Another history. */
+    /* Reach the same state by a different history. */
+    snapshot_fill(fixture.store.store, 6, 350, false, 1, 20);
     struct store_txn txn;
     check_ok(store_write_begin(fixture.store.store, &txn));
     for (int table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
@@ -146,7 +148,8 @@ static void test_equal_states_give_equal_bytes(void **state)
     free(second.data);
 }
 
-/* The state goes on changing while it is written: the snapshot is of the moment it was begun. */
+/* The state keeps changing while the snapshot is written. The snapshot must contain the state from
+ * when it began. */
 static void test_a_snapshot_is_of_the_moment_it_was_begun(void **state)
 {
     (void)state;
@@ -204,7 +207,8 @@ static void test_readers_keep_the_old_state_until_they_renew(void **state)
     fixture_deinit(&other);
 }
 
-/* What a load needs is twice the state; that it is near its limit must not keep a server out. */
+/* A load temporarily needs space for both the old and the new state. A store that is near its size
+ * limit must still be able to load a snapshot. */
 static void test_a_full_store_can_still_be_replaced(void **state)
 {
     (void)state;
@@ -229,7 +233,8 @@ static void test_a_full_store_can_still_be_replaced(void **state)
     }
     check_rc(rc, STORE_EFULL);
     store_write_abort(&txn);
-    check_ok(store_read_begin(other.store, &txn)); /* Keeps all of it from being reused. */
+    /* This reader keeps the old pages from being reused. */
+    check_ok(store_read_begin(other.store, &txn));
     snapshot_fill(fixture.store.store, 5, 300, false, 2, 50);
     const struct snapshot_meta meta = take();
     check_snapshot(&fixture, snapshot_load(fixture.dir, &meta, other.store, NULL, &fixture.err),
@@ -240,10 +245,10 @@ static void test_a_full_store_can_still_be_replaced(void **state)
     fixture_deinit(&other);
 }
 
-/* As in a server: begun on the loop, which goes on writing; run by a worker; and a load by a worker
- * while others read. */
+/* A snapshot job for a worker thread. As in a server, the main thread keeps writing while a
+ * snapshot is saved, and keeps reading while one is loaded. */
 struct work {
-    struct snapshot_writer *writer; /* NULL: load */
+    struct snapshot_writer *writer; /* NULL to load instead of write */
     struct store *store;
     struct snapshot_meta meta;
     struct errmsg err;
@@ -277,7 +282,8 @@ static void test_workers_and_the_loop_do_not_disturb_each_other(void **state)
                                          &work.writer, &fixture.err),
                    SNAPSHOT_OK);
     assert_int_equal(pthread_create(&thread, NULL, work_run, &work), 0);
-    /* Not for as long as a slow disk takes: while it is read, the store only grows. */
+    /* Limit the number of writes in case the disk is slow, because the store only grows while the
+     * snapshot's read transaction is open. */
     for (uint64_t i = 0; i < 5 || (i < 60 && !atomic_load(&work.over)); i++) {
         snapshot_fill(fixture.store.store, i, 50, i % 2 == 0, 2, 51 + i);
     }
@@ -303,7 +309,7 @@ static void test_workers_and_the_loop_do_not_disturb_each_other(void **state)
     fixture_deinit(&other);
 }
 
-/* --- damage --- */
+/* --- corruption --- */
 
 static void check_refused(const struct snapshot_meta *meta, const char *what, size_t at,
                           struct store *store, uint64_t sum)
@@ -345,7 +351,7 @@ static void test_a_snapshot_cut_at_any_byte_is_refused(void **state)
     snapshot_put_file(&fixture, &meta, bytes.data, bytes.size + 1);
     check_refused(&meta, "longer", bytes.size, fixture.store.store, sum);
     assert_int_equal(snapshot_files(fixture.path, ".snapshot"),
-                     1); /* Left for who looks into it. */
+                     1); /* The corrupt file is left for inspection. */
     free(bytes.data);
 }
 
@@ -382,7 +388,7 @@ static void test_a_newer_format_is_named_as_such(void **state)
     free(bytes.data);
 }
 
-/* --- the folder --- */
+/* --- the snapshot directory --- */
 
 static void test_the_newest_two_are_kept_and_damaged_ones_never_removed(void **state)
 {
@@ -392,7 +398,8 @@ static void test_the_newest_two_are_kept_and_damaged_ones_never_removed(void **s
     size_t count = 0;
 
     for (uint64_t i = 0; i < 5; i++) {
-        /* A later term has the smaller index first: the order is by term, then index. */
+        /* The last snapshot has the highest term but the lowest index, to check that snapshots are
+         * ordered by term first. */
         snapshot_fill(fixture.store.store, i, 3, false, 1 + i, i == 4 ? 10 : 20 + i);
         metas[i] = take();
         if (i == 1) {
@@ -407,7 +414,7 @@ static void test_the_newest_two_are_kept_and_damaged_ones_never_removed(void **s
     check_same(&list[1], &metas[3]);
     assert_int_equal(snapshot_files(fixture.path, ".snapshot"), 3);
 
-    /* The newest one damaged: the one before takes its place. */
+    /* If the newest snapshot is corrupt, the previous one is used. */
     snapshot_put_file(&fixture, &metas[4], "", 0);
     check_snapshot(&fixture, snapshot_latest(fixture.dir, &list[0], &fixture.err), SNAPSHOT_OK);
     check_same(&list[0], &metas[3]);
@@ -423,7 +430,7 @@ static void test_names_are_read_as_they_are_written(void **state)
         {"3-17.snapshot", SNAPSHOT_NAME_WHOLE},
         {"3-17.snapshot.new", SNAPSHOT_NAME_NEW},
         {"3-17-500-0000beef.partial", SNAPSHOT_NAME_PARTIAL},
-        {"18446744073709551614-1.snapshot", SNAPSHOT_NAME_OTHER}, /* Beyond any term. */
+        {"18446744073709551614-1.snapshot", SNAPSHOT_NAME_OTHER}, /* The term is too large. */
         {"03-17.snapshot", SNAPSHOT_NAME_OTHER},
         {"3-17.snapshot~", SNAPSHOT_NAME_OTHER},
         {"3-.snapshot", SNAPSHOT_NAME_OTHER},

@@ -1,5 +1,5 @@
-/* Snapshots under bad conditions: crashes and failing system calls at every step, and pieces from
- * another server in any order and state. */
+/* Tests snapshots under bad conditions: a crash or a failing system call at every step, and chunks
+ * from another server that are repeated, out of order or corrupt. */
 
 #include <errno.h>
 #include <setjmp.h>
@@ -13,13 +13,14 @@
 
 static struct snapshot_fixture fixture;
 
-/* The Nth system call and, as after a crash, all that follow it do nothing; or it alone fails. */
+/* Fault injection that makes the Nth system call fail. To simulate a crash, all later calls fail
+ * too. */
 static struct {
-    int countdown; /* 0: none */
+    int countdown; /* calls until the fault; 0 if disabled */
     int error;
-    bool dead; /* nothing more takes effect */
+    bool dead; /* the crash has happened, so every call fails */
     bool crash;
-    int short_write; /* of the call that is hit: so many bytes still arrive */
+    int short_write; /* bytes that the crashing write still stores */
 } fault;
 
 static void fault_set(int countdown, int error, bool crash)
@@ -106,7 +107,7 @@ static int take(struct snapshot_meta *meta)
                           &fixture.err);
 }
 
-/* --- every step of writing --- */
+/* --- faults at every step of writing --- */
 
 static void every_step(int error, bool crash)
 {
@@ -138,7 +139,7 @@ static void every_step(int error, bool crash)
         } else {
             assert_int_equal(rc, error == ENOSPC ? SNAPSHOT_EFULL : SNAPSHOT_EIO);
             assert_true(fixture.err.text[0] != '\0');
-            /* The one of before, or, where only the folder's sync was missing, the new one. */
+            /* The previous snapshot is the latest, unless only the final directory sync failed. */
             assert_true(found.index == 11 || found.index == 20);
         }
         if (!crash && !dead && rc != SNAPSHOT_OK) {
@@ -148,7 +149,8 @@ static void every_step(int error, bool crash)
             assert_int_equal(rc, SNAPSHOT_OK);
             break;
         }
-        /* The next one clears away what is left, and both older ones were not lost for nothing. */
+        /* Remove the new snapshot if it exists, and check that the previous one has survived. The
+         * next attempt cleans up any leftover files. */
         char name[SNAPSHOT_NAME_BYTES_MAX];
         if (found.index == 20) {
             snapshot_name(&found, SNAPSHOT_NAME_WHOLE, name);
@@ -183,7 +185,8 @@ static void test_a_full_disk_is_told_as_such(void **state)
 
 /* --- receiving --- */
 
-/* Another server's snapshot, as an offer and its bytes. */
+/* Creates a snapshot as if another server offered it. Fills in `offer` and returns the file's
+ * contents, which the caller frees. */
 static struct file_bytes offered(struct snapshot_meta *offer)
 {
     snapshot_fill(fixture.store.store, 3, 60, false, 4, 90);
@@ -230,8 +233,8 @@ static void test_a_snapshot_in_pieces_arrives_whole_across_restarts(void **state
         struct snapshot_receive *receive = begin(&offer);
         assert_int_equal(snapshot_receive_offset(receive), i == 0 ? 0 : stops[i - 1]);
         feed(receive, &bytes, stops[i], 1777);
-        /* What is repeated changes nothing; what leaves a gap is refused, and so is what is too
-         * much. */
+        /* A repeated chunk changes nothing. A chunk that leaves a gap or runs past the end is
+         * rejected. */
         check_snapshot(&fixture,
                        snapshot_receive_chunk(receive, 0, slice_from("xx", stops[i] < 2 ? 0 : 2),
                                               &fixture.err),
@@ -265,7 +268,7 @@ static void test_a_snapshot_in_pieces_arrives_whole_across_restarts(void **state
     free(bytes.data);
 }
 
-/* An overlapping piece brings only what is new. */
+/* Only the new part of an overlapping chunk is stored. */
 static void test_overlapping_pieces_are_joined(void **state)
 {
     (void)state;
@@ -293,7 +296,8 @@ static void test_what_was_not_offered_replaces_nothing(void **state)
     struct snapshot_meta meta;
     struct file_bytes bytes = offered(&offer);
 
-    /* Rows: one bit of the content; then offers that the content does not fit. */
+    /* Rows 0 and 1 flip a bit in the contents. Rows 2 to 4 offer an index, term or checksum that
+     * does not match the contents. */
     for (int row = 0; row < 5; row++) {
         struct snapshot_meta claimed = offer;
         struct file_bytes sent = bytes;
@@ -436,7 +440,7 @@ static void test_an_open_snapshot_outlives_its_file(void **state)
                    SNAPSHOT_ENOTFOUND);
 }
 
-/* --- looking in --- */
+/* --- inspection --- */
 
 static char *inspect(const char *name, bool records, int expected_rc)
 {

@@ -1,6 +1,5 @@
-/* What the smaller endpoints answer, over real connections: what operators ask of the leader and
- * what comes of its answer, coordinates that are none, and what Consul has and this server has not.
- */
+/* Tests the responses of the smaller endpoints over real connections: operator requests and the
+ * leader's results, invalid coordinates, and Consul features that Proconsul does not support. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -15,7 +14,7 @@
 struct answer_case {
     const char *method, *target, *body;
     int status;
-    const char *text; /* within the answer; NULL: any */
+    const char *text; /* text that the response must contain, or NULL */
 };
 
 static void check_answer(struct http_fixture *fixture, const struct answer_case *asked)

@@ -1,5 +1,5 @@
-/* What client agents ask their servers for: the catalog's records as registrations, and its writes,
- * whose refusals are told from failures. */
+/* Tests the internal endpoints that client agents call on servers. Reads return catalog records as
+ * register commands, and writes distinguish a rejection from a failure. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -12,7 +12,7 @@
 
 #include "server/v1/listing.h"
 
-/* The endpoints as an agent sees them. */
+/* A copy of the internal routes without `agents_only`, so that the test client can call them. */
 static struct http_route agents_routes[16];
 
 static int agents_setup(void **state)
@@ -36,7 +36,8 @@ static int agents_setup(void **state)
     return 0;
 }
 
-/* One request on a connection of its own; the answer's body without its head. */
+/* Sends one request on a new connection. Returns the status and stores the response body in
+ * `out`. */
 static unsigned ask(struct http_fixture *fixture, const char *method, const char *target,
                     struct slice body, struct buffer *out)
 {
@@ -69,7 +70,7 @@ static void put_json(struct http_fixture *fixture, const char *json)
     buffer_deinit(&out);
 }
 
-/* Applies every command of an answer. */
+/* Applies all commands in a response and returns their number. */
 static unsigned apply_all(struct http_fixture *fixture, const struct buffer *answer)
 {
     struct reader it = reader_from(buffer_slice(answer));
@@ -92,7 +93,8 @@ static unsigned apply_all(struct http_fixture *fixture, const struct buffer *ans
     return count;
 }
 
-/* The answer without indexes, which say when something was written. */
+/* Returns a copy of the response with CreateIndex and ModifyIndex set to 0, because they depend on
+ * when a record was written. The caller frees it. */
 static char *without_indexes(const struct buffer *json)
 {
     static const char *const names[] = {"\"CreateIndex\":", "\"ModifyIndex\":"};
@@ -143,8 +145,8 @@ static void add_records(struct http_fixture *fixture)
                       "\"Service\":{\"Service\":\"patroni\",\"Tags\":[\"replica\"]}}");
 }
 
-/* Whoever applies the answers has the same catalog: so the agent compares, and answers DNS, by what
- * the servers have. */
+/* Applying the commands in a response must reproduce the server's catalog records. The agent relies
+ * on this for catalog sync and for DNS. */
 static void registrations_rebuild_what_they_tell(void **state)
 {
     static const struct {
@@ -157,7 +159,7 @@ static void registrations_rebuild_what_they_tell(void **state)
         {"/v1/internal/node/absent", 0, {"/v1/catalog/node/absent"}},
         {"/v1/internal/service/patroni", 2, {"/v1/health/service/patroni"}},
         {"/v1/internal/service/absent", 0, {"/v1/health/service/absent"}},
-        {"/v1/internal/addresses", 4, {NULL}}, /* three nodes, a service */
+        {"/v1/internal/addresses", 4, {NULL}}, /* three nodes and one service */
     };
     struct http_fixture *fixture = *state;
     struct buffer answer = {0};
@@ -179,7 +181,7 @@ static void registrations_rebuild_what_they_tell(void **state)
     buffer_deinit(&answer);
 }
 
-/* A node with more services than fit into one piece of a listing. */
+/* The node has more services than fit into one chunk of a listing. */
 static void a_large_node_comes_whole(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -210,7 +212,7 @@ static void a_large_node_comes_whole(void **state)
     buffer_deinit(&answer);
 }
 
-/* A change of the node ends the wait of who asked for it, one of another node does not. */
+/* A blocking query for a node returns when that node changes, but not when another node does. */
 static void changes_of_a_node_end_the_wait(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -259,7 +261,7 @@ static void writes_say_whether_they_were_refused_or_failed(void **state)
     assert_int_equal(ask(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out),
                      409);
 
-    buffer_clear(&command); /* A command that is not for the catalog. */
+    buffer_clear(&command); /* Commands other than catalog writes are rejected. */
     command_encode_leader_start(&command);
     assert_int_equal(ask(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out),
                      400);
@@ -268,7 +270,8 @@ static void writes_say_whether_they_were_refused_or_failed(void **state)
     buffer_deinit(&out);
 }
 
-/* The HTTP port is open to everybody on the host. */
+/* The internal endpoints must be hidden on the HTTP port, which any process on the host can
+ * reach. */
 static void others_find_nothing_there(void **state)
 {
     struct http_fixture *fixture = *state;

@@ -1,5 +1,5 @@
-/* Bodies that are no JSON, or not what the endpoint takes: the status that Consul gives, a text
- * that says why, and a connection that goes on. */
+/* Tests request bodies that are invalid JSON or do not fit the endpoint. The response must have the
+ * same status as Consul's and explain the error, and the connection must stay usable. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -14,9 +14,9 @@
 struct body_case {
     const char *name;
     const char *body;
-    size_t size; /* 0: a text */
+    size_t size; /* 0 if `body` is NUL-terminated */
     int session; /* status of PUT /v1/session/create */
-    int txn;     /* and of PUT /v1/txn */
+    int txn;     /* status of PUT /v1/txn */
 };
 
 static const struct body_case cases[] = {
@@ -68,7 +68,7 @@ static void send_body(struct http_fixture *fixture, struct client *client, const
     client_send(fixture, client, head);
     client_send_bytes(fixture, client, body, size);
     client_send(fixture, client, "GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n");
-    client_expect(fixture, client, "\"127.0.0.1:8300\"", 1); /* The connection goes on. */
+    client_expect(fixture, client, "\"127.0.0.1:8300\"", 1); /* The connection is still usable. */
 }
 
 static void check_body(struct http_fixture *fixture, const char *path, const char *name,
@@ -86,7 +86,8 @@ static void check_body(struct http_fixture *fixture, const char *path, const cha
     }
     if (status == 400) {
         assert_int_equal(count_text(&client, "Content-Type: text/plain; charset=utf-8\r\n"), 1);
-        assert_int_equal(count_text(&client, "Content-Length: 0\r\n"), 0); /* It says why. */
+        /* The body explains the error. */
+        assert_int_equal(count_text(&client, "Content-Length: 0\r\n"), 0);
     }
     client_close(&client);
 }
@@ -104,11 +105,11 @@ static void each_kind_of_body_has_consuls_status(void **state)
     }
 }
 
-/* As Consul stores them. */
+/* Invalid UTF-8 and unpaired surrogates in strings become U+FFFD, which is what Consul stores. */
 static void what_is_no_unicode_is_replaced_as_in_go(void **state)
 {
     static const struct {
-        const char *name, *in, *out; /* out NULL: as it is */
+        const char *name, *in, *out; /* `out` is NULL if the text needs no repair */
     } texts[] = {
         {"ASCII", "\"abc\"", NULL},
         {"UTF-8 of two, three and four bytes", "\"\xc3\xa4\xe2\x82\xac\xf0\x9f\x98\x80\"", NULL},

@@ -1,5 +1,5 @@
-/* Listings of catalog and health, read in pieces: whole, in order, filtered and bounded, however
- * many pieces they take. */
+/* Tests catalog and health listings that are read in chunks. They must be complete, ordered,
+ * filtered and bounded in memory, however many chunks they take. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -15,7 +15,7 @@
 
 enum { NODES = LISTING_PIECE_COUNT_MAX + 100, OUTPUT_BYTES = 700, INSTANCES = 600 };
 
-/* A node with a check, and with the service and its check when it has a name. */
+/* Registers a node with one service instance and a check for that instance. */
 static void add(struct http_fixture *fixture, const char *node, const char *service,
                 const char *service_id, const char *status)
 {
@@ -67,7 +67,8 @@ static void add_nodes(struct http_fixture *fixture, const char *service)
     fake_commit(&fixture->replica);
 }
 
-/* The body of the only answer, whichever way it was sent; NUL-terminated. */
+/* Stores the body of the client's only response in `out`, NUL-terminated and without chunk
+ * framing. */
 static void take_body(struct client *client, struct buffer *out)
 {
     const char *at = client->data == NULL ? NULL : strstr(client->data, "\r\n\r\n");
@@ -97,7 +98,8 @@ static void take_body(struct client *client, struct buffer *out)
     buffer_append_char(out, '\0');
 }
 
-/* Asks and reads to the end: the connection closes after it. */
+/* Requests `target` on a new connection and stores the response body in `body`. Returns the parsed
+ * JSON, which the caller releases. */
 static json_t *ask(struct http_fixture *fixture, const char *target, struct buffer *body)
 {
     struct client client;
@@ -166,7 +168,8 @@ static void a_piece_in_which_nothing_is_listed_does_not_end_the_answer(void **st
     struct buffer body = {0};
     char node[32];
 
-    /* Enough to be sent in chunks, then whole pieces of what is not asked for, then one more. */
+    /* Add enough matching checks for a chunked response, then whole chunks of checks that do not
+     * match, and then one more that matches. */
     add_nodes(fixture, "a");
     for (int i = 0; i < 2 * LISTING_PIECE_COUNT_MAX; i++) {
         (void)snprintf(node, sizeof(node), "o%05d", i);
@@ -198,14 +201,15 @@ static void a_filter_that_nothing_passes_leaves_an_empty_list(void **state)
     buffer_deinit(&body);
 }
 
-/* The record of a coordinate behind its size, as a batch holds it. */
+/* Appends a size-prefixed coordinate record to a batch. */
 static void put_coordinate(struct buffer *batch, const char *node, double distance)
 {
     struct coordinate coordinate = {.vec = {distance}, .error = 1.0 / 3, .adjustment = 1.0 / 3};
     struct buffer record = {0};
 
     coordinate.node = slice_from_text(node);
-    coordinate.height = 1.0 / 3; /* Long numbers: all are more than is sent in one go. */
+    /* Numbers with many digits make the listing long enough to be sent in chunks. */
+    coordinate.height = 1.0 / 3;
     for (size_t i = 1; i < COORDINATE_DIMENSIONS; i++) {
         coordinate.vec[i] = 1.0 / 3;
     }
@@ -225,8 +229,8 @@ static void store_coordinates(struct http_fixture *fixture, const struct buffer 
     buffer_deinit(&command);
 }
 
-/* Symptom: the list of all coordinates was made in one go, and held the loop for as long as that
- * took. Rule: what is as long as the catalog is read in pieces, and so comes in chunks. */
+/* Regression test: the list of all coordinates was built in one step, which blocked the event loop.
+ * Any listing that grows with the catalog must be read and sent in chunks. */
 static void coordinates_come_in_pieces_and_in_order(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -276,7 +280,8 @@ static void nearest_nodes_come_first_over_all_pieces(void **state)
     char node[32];
 
     add_nodes(fixture, "web");
-    for (int i = 0; i < 100; i++) { /* The later the nearer; all others have no coordinate. */
+    /* Later nodes are nearer. The remaining nodes have no coordinate. */
+    for (int i = 0; i < 100; i++) {
         (void)snprintf(node, sizeof(node), "n%05d", i * 20);
         put_coordinate(&batch, node, (100 - i) * 1e-3);
     }
@@ -319,7 +324,7 @@ static void names_of_services_come_sorted_by_their_bytes(void **state)
     json_t *tags;
 
     assert_int_equal(json_object_size(names), NODES);
-    json_object_foreach(names, key, tags) /* In the order of the text. */
+    json_object_foreach(names, key, tags) /* iterates in the order of the JSON text */
     {
         assert_true(strcmp(before, key) < 0);
         assert_int_equal(json_array_size(tags), 0);
@@ -342,8 +347,7 @@ static void assert_usage(struct http_fixture *fixture, const char *member, json_
     buffer_deinit(&body);
 }
 
-/* The names come in the order of the pieces: one that ends a piece and begins the next counts once.
- */
+/* A service name that ends one chunk and also starts the next must be counted only once. */
 static void usage_counts_each_name_once_over_all_pieces(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -446,7 +450,8 @@ static void a_long_listing_that_is_waited_for_comes_whole_when_it_changes(void *
     buffer_deinit(&body);
 }
 
-/* One that is encoded once for all, and one that is sent to each in pieces. */
+/* The first target's response is encoded once and shared by all its clients. The second is sent to
+ * each client in chunks. */
 static void all_who_wait_for_a_listing_get_it_whole_and_new(void **state)
 {
     enum { WAITERS = 20 };
@@ -467,7 +472,7 @@ static void all_who_wait_for_a_listing_get_it_whole_and_new(void **state)
         client_send(fixture, &clients[i], request);
         assert_int_equal(run_until(fixture, true)->private.phase, HTTP_PHASE_PARKED);
     }
-    add(fixture, "x", "web", "web", "passing"); /* A node, and a check. */
+    add(fixture, "x", "web", "web", "passing"); /* This changes both listings. */
     for (int i = 0; i < WAITERS; i++) {
         client_expect_close(fixture, &clients[i]);
         take_body(&clients[i], &body);
@@ -498,8 +503,9 @@ static void run_until_all_are_parked(struct http_fixture *fixture, size_t count)
     fail_msg("it did not come to that");
 }
 
-/* Symptom: who was woken with another got its X-Cache. Rule: the body is shared, the head is not;
- * what a run adds to it is there once, however often it was run. */
+/* Regression test: a blocking query that woke together with another one received the other's
+ * X-Cache header. Queries share the body but not the headers. Each header must appear once, however
+ * often the handler ran. */
 static void waiters_for_the_same_have_heads_of_their_own(void **state)
 {
     enum { WAITERS = 3 };
@@ -552,7 +558,7 @@ static void a_client_that_does_not_read_costs_a_piece_and_no_snapshot(void **sta
     struct http_fixture *fixture = *state;
     struct client client;
 
-    for (int i = 0; i < 8; i++) { /* More than the kernel takes for the client. */
+    for (int i = 0; i < 8; i++) { /* Make the listing larger than the socket buffers. */
         char service[8];
 
         (void)snprintf(service, sizeof(service), "web%d", i);
@@ -570,7 +576,8 @@ static void a_client_that_does_not_read_costs_a_piece_and_no_snapshot(void **sta
     turn_until(fixture, fixture->server.http->stream_snapshots == 0);
     assert_in_range(fixture->server.http->stream_copied_bytes, 1, HTTP_STREAM_COPY_BYTES_MAX);
 
-    /* Byte after byte does not keep it: its time is not renewed, and all comes back. */
+    /* Reading byte by byte does not extend the deadline. When the deadline expires, all memory is
+     * released. */
     const uint64_t deadline_ms = conn->deadline_ms;
     char byte;
 
@@ -588,11 +595,13 @@ static void a_client_that_does_not_read_costs_a_piece_and_no_snapshot(void **sta
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
-/* Symptom: every change of any check woke who waited for those of one service or node. */
+/* Regression test: a change to any check woke the queries that waited for the checks of one service
+ * or node. */
 static void a_waiter_is_woken_by_what_it_asked_for(void **state)
 {
     static const struct {
-        const char *target, *other_node, *other_service; /* whose check changes, to no avail */
+        /* a change to this node and service must not wake the query */
+        const char *target, *other_node, *other_service;
     } cases[] = {
         {"/v1/health/checks/web", "n2", "api"},
         {"/v1/health/checks/WEB", "n1", "api"},

@@ -1,5 +1,5 @@
-/* /v1/agent/monitor and /v1/agent/metrics/stream over real connections: who does not read is cut
- * off, and takes nobody along. */
+/* Tests /v1/agent/monitor and /v1/agent/metrics/stream over real connections. A client that does
+ * not read is disconnected, and the other clients are unaffected. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -18,7 +18,8 @@
 
 enum {
     LINE_BYTES = 900,
-    ROUNDS_MAX = 4000, /* of 50 lines: more than any socket's buffers hold */
+    ROUNDS_MAX = 4000, /* rounds of 50 lines; enough to overflow any socket buffer */
+    /* The most output that the server may queue for its log clients. */
     UNSENT_BYTES_MAX = 512 * 1024,
 };
 
@@ -42,7 +43,7 @@ static void follow(struct http_fixture *fixture, struct client *client)
     client_send(fixture, client, FOLLOW);
 }
 
-/* What came so far was looked at. */
+/* Discards the data received so far. */
 static void client_forget(struct client *client)
 {
     client->size = 0;
@@ -54,7 +55,7 @@ static void wait_for_followers(struct http_fixture *fixture, size_t count)
     turn_until(fixture, monitor_count(fixture->server.v1.monitor) == count);
 }
 
-/* What waits in the server for its clients. */
+/* Returns the number of bytes that the server has queued for all its clients. */
 static size_t unsent_bytes(const struct http_fixture *fixture)
 {
     size_t bytes = 0;
@@ -93,7 +94,8 @@ static void who_does_not_read_is_cut_off_and_others_follow_on(void **state)
         log_write(LOG_DEBUG, "test", "%.*s", (int)strlen(last) - 1, last);
         loop_turn(fixture);
         assert_in_range(unsent_bytes(fixture), 0, UNSENT_BYTES_MAX);
-        client_expect(fixture, &reader, last, 1); /* It keeps up, on a slow machine, too. */
+        /* Wait for the reader, so that it keeps up even on a slow machine. */
+        client_expect(fixture, &reader, last, 1);
         client_forget(&reader);
     }
     assert_in_range(round, 1, ROUNDS_MAX - 1);
@@ -101,7 +103,8 @@ static void who_does_not_read_is_cut_off_and_others_follow_on(void **state)
     log_write(LOG_DEBUG, "test", "to the end");
     client_expect(fixture, &reader, "to the end\n", 1);
     assert_false(reader.closed);
-    client_expect_close(fixture, &stalled); /* It sees that the log was cut. */
+    /* The missing final chunk shows the client that the log was cut off. */
+    client_expect_close(fixture, &stalled);
     assert_null(strstr(stalled.data, "\r\n0\r\n\r\n"));
     client_close(&reader);
     client_close(&stalled);
@@ -118,7 +121,7 @@ static void clients_may_go_while_they_are_told(void **state)
     }
     wait_for_followers(fixture, 8);
     for (size_t i = 0; i < 8; i++) {
-        write_lines(); /* Some of it unread: a reset, not an end. */
+        write_lines(); /* Closing with unread data resets the connection. */
         if (i % 2 == 0) {
             loop_turn(fixture);
         }
@@ -129,10 +132,10 @@ static void clients_may_go_while_they_are_told(void **state)
     turn_until(fixture, unsent_bytes(fixture) == 0);
 }
 
-/* The end of the client's side came while it was sent something else. */
+/* The client closes its sending side while the server is still sending an earlier response. */
 static void who_has_ended_its_side_does_not_follow(void **state)
 {
-    enum { BIG_BYTES = 16 * 1024 * 1024 }; /* more than sockets hold */
+    enum { BIG_BYTES = 16 * 1024 * 1024 }; /* more than the socket buffers hold */
     struct http_fixture *fixture = *state;
     struct client client;
     char *big = calloc(1, BIG_BYTES);
@@ -148,7 +151,8 @@ static void who_has_ended_its_side_does_not_follow(void **state)
     client_send(fixture, &client, FOLLOW);
     assert_int_equal(shutdown(client.fd, SHUT_WR), 0);
     turns(fixture, 50);
-    assert_int_equal(monitor_count(fixture->server.v1.monitor), 0); /* It has not come so far. */
+    /* The server has not reached the monitor request yet. */
+    assert_int_equal(monitor_count(fixture->server.v1.monitor), 0);
     client_expect_close(fixture, &client);
     assert_in_range(client.size, (size_t)BIG_BYTES, SIZE_MAX);
     wait_for_followers(fixture, 0);
@@ -194,12 +198,12 @@ static void what_an_untrusted_peer_wrote_stays_within_its_line(void **state)
     wait_for_followers(fixture, 0);
 }
 
-/* What the format has as fields behind the message are members, in the order of their names. What a
- * value holds makes no difference. */
+/* The key=value fields at the end of a log format become JSON members, sorted by name. The contents
+ * of a value never affect how the line is split. */
 static void in_json_fields_are_members_and_all_else_is_the_message(void **state)
 {
     static const struct {
-        const char *format, *value; /* the format takes the value, then 7 */
+        const char *format, *value; /* the format's arguments are `value` and 7 */
         const char *message, *members;
     } cases[] = {
         {"leader elected: name=%s term=%llu", "pg1", "leader elected",
@@ -250,7 +254,7 @@ static void in_json_fields_are_members_and_all_else_is_the_message(void **state)
     wait_for_followers(fixture, 0);
 }
 
-/* --- the metrics --- */
+/* --- metrics stream --- */
 
 #define STREAM "GET /v1/agent/metrics/stream HTTP/1.1\r\nHost: x\r\n\r\n"
 
@@ -277,7 +281,8 @@ static void stream(struct http_fixture *fixture, struct client *client, const ch
     client_send(fixture, client, request);
 }
 
-/* As many metrics as there can be: a line of them is longer than what may be left unread. */
+/* Registers the maximum number of metrics, so that one line of the stream exceeds the limit on
+ * unsent data. */
 static void with_many_metrics(struct http_fixture *fixture)
 {
     const struct metrics_options options = {
@@ -330,7 +335,7 @@ static void each_interval_is_a_line_of_json(void **state)
 
 static void who_does_not_read_the_metrics_is_cut_off_and_others_get_all_of_them(void **state)
 {
-    enum { LINES_MAX = 1024 }; /* more than any socket's buffers hold */
+    enum { LINES_MAX = 1024 }; /* enough lines to overflow any socket buffer */
     struct http_fixture *fixture = *state;
     struct client reader, stalled;
 

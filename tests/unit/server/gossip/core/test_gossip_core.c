@@ -1,6 +1,6 @@
 /* Tests the gossip state machine by feeding messages to one member and checking what it sends and
- * reports. Each case covers a rule of memberlist or Serf, or an improvement that Consul makes on
- * them. */
+ * reports. Each case covers a rule of memberlist or Serf, or a deliberate improvement on those
+ * rules. */
 
 #include <math.h>
 #include <setjmp.h>

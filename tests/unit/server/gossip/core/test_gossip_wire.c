@@ -13,6 +13,7 @@
 
 #include "server/gossip/core/gossip_internal.h"
 
+/* The number of recorded packets, and the maximum size of a decompressed packet in bytes. */
 enum { VECTORS = 101, INFLATED_MAX = 1024 * 1024 };
 
 static size_t bytes_from_hex(const char *hex, char *out, size_t out_bytes)

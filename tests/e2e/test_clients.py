@@ -1,4 +1,5 @@
-"""Clients that we did not write: python-consul, the npm package consul, curl, Prometheus."""
+"""Tests Proconsul with third-party clients: python-consul, the npm package consul, curl and
+Prometheus."""
 import base64
 import functools
 import json
@@ -26,7 +27,7 @@ def connect(server):
 
 @pytest.fixture(scope="module", name="one")
 def fixture_one():
-    """One server for the tests that disturb nobody."""
+    """A single server, shared by the tests that do not disrupt it."""
     telemetry = {"telemetry": {"prometheus_retention_time": "60s"}}
     with Cluster(size=1, extra=telemetry) as cluster:
         cluster.wait_members()
@@ -35,7 +36,7 @@ def fixture_one():
 
 @pytest.fixture(scope="module", name="node")
 def fixture_node(tmp_path_factory):
-    """A folder with our scripts beside the npm package that they use."""
+    """A directory with the JavaScript test clients and the npm package that they use."""
     folder = str(tmp_path_factory.mktemp("node"))
     for name in os.listdir(CLIENTS):
         shutil.copy(os.path.join(CLIENTS, name), folder)
@@ -82,7 +83,7 @@ def test_python_consul_locks_with_sessions(one):
     assert {item["Name"] for item in client.session.list()[1]} >= {"first", "second"}
     assert client.session.info(first)[1]["Behavior"] == "delete"
     assert client.session.destroy(first) is True
-    assert client.kv.get("pylock")[1] is None  # Deleted with its session.
+    assert client.kv.get("pylock")[1] is None  # deleted together with its session
     assert client.kv.put("pylock", "2", acquire=second) is True
     assert client.kv.put("pylock", "2", release=second) is True
     client.session.destroy(second)
@@ -94,7 +95,7 @@ def test_python_consul_registers_and_finds_services(one):
     client = connect(one)
     assert client.agent.service.register("py-db", service_id="py-db-1", port=5432,
                                          tags=["master"], check=consul.Check.ttl("1h"))
-    # Its own ttl_pass and deregister send GET, which Consul has refused since 1.0.
+    # python-consul's ttl_pass and deregister send GET, which Consul has rejected since 1.0.
     assert one.request("PUT", "/v1/agent/check/pass/service:py-db-1")[0] == 200
     found = wait_for("the service in the catalog", lambda: client.health.service(
         "py-db", passing=True, tag="master")[1], 60)
@@ -127,7 +128,7 @@ def test_npm_consul_watch_sees_changes_across_a_restart(node):
         server = cluster.servers[0]
         watch = subprocess.Popen(["node", "watch.js", server.address, str(HTTP_PORT), "w"],
                                  cwd=node, stdout=subprocess.PIPE, text=True)
-        late = threading.Timer(180, watch.kill)  # Its output then ends.
+        late = threading.Timer(180, watch.kill)  # Killing the script unblocks readline().
         late.start()
         try:
             assert watch.stdout.readline() == "none\n"
@@ -148,7 +149,7 @@ def test_npm_consul_watch_sees_changes_across_a_restart(node):
             watch.wait(60)
 
 
-# --- curl, as operators and Patroni's log show the calls ---
+# --- curl, with the requests that operators and Patroni send ---
 
 def curl(server, *arguments):
     target = arguments[-1].replace("LOCAL", "http://%s:%d" % (server.address, HTTP_PORT))
@@ -206,18 +207,21 @@ def test_promtool_accepts_the_metrics_page(one):
     assert headers["Content-Type"].startswith("text/plain")
     check = subprocess.run(["promtool", "check", "metrics"], input=page, capture_output=True,
                            timeout=60, check=False)
-    # 3: it parses, with advice on names, which are Consul's.
+    # Status 3 means that the page parses but promtool dislikes some names. The names must match
+    # Consul's.
     assert check.returncode in (0, 3), check.stderr
     assert b"error while linting" not in check.stderr, check.stderr
 
 
-# --- recipes while servers die ---
+# --- lock recipes while servers are killed ---
 
 class Candidate(threading.Thread):
-    """Runs `recipe(client, session)` with python-consul, server after server, until told to stop.
-    The recipe gives the time that it held what it wanted, or None. A session whose state is unknown
-    after an error is ended before another is made. It depends on its TTL alone: a holder that the machine stops for a
-    moment is not to lose its lock because a server has died."""
+    """Repeats `recipe(client, session)` with python-consul until stopped, and picks a new random
+    server after an error.
+
+    The recipe returns the interval in which it held the lock, or None. After an error the session's
+    state is unknown, so it is destroyed before a new one is created. Sessions have only a TTL and
+    no checks, so that a briefly stalled holder does not lose its lock when a server dies."""
 
     def __init__(self, cluster, recipe):
         super().__init__(daemon=True)
@@ -260,14 +264,15 @@ def elect(client, session):
         return None
     began = time.monotonic_ns()
     time.sleep(HOLD_SECONDS)
-    ended = time.monotonic_ns()  # Before the release is asked for.
+    ended = time.monotonic_ns()  # Take the time before requesting the release.
     client.kv.put("recipe/leader", "", release=session)
     return began, ended
 
 
 def semaphore(client, session, limit=2):
-    """Consul's guide: a key of one's own held by the session, and a list of holders changed by
-    check-and-set, in which those whose key is gone do not count."""
+    """The semaphore recipe from Consul's guide. Each contender locks its own key, and then adds
+    itself to a list of holders with check-and-set. Holders whose key is no longer locked are
+    ignored."""
     mine = "recipe/semaphore/" + session
     if not client.kv.put(mine, "", acquire=session):
         return None
@@ -295,7 +300,7 @@ def semaphore(client, session, limit=2):
 
 
 def most_at_once(intervals):
-    """The highest number of holders at any moment."""
+    """Returns the highest number of simultaneous holders."""
     steps = sorted([(began, 1) for began, _ in intervals] + [(ended, -1) for _, ended in intervals])
     highest = now = 0
     for _, step in steps:
@@ -305,7 +310,8 @@ def most_at_once(intervals):
 
 
 def kill_in_turn(cluster, rounds, pause):
-    """The leader each second time, else anyone; it comes back before the next one goes."""
+    """Kills and restarts one server per round, alternating between the leader and a random
+    follower."""
     for number in range(rounds):
         time.sleep(pause)
         leader = cluster.wait_leader(60)

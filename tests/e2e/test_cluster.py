@@ -1,4 +1,5 @@
-"""Five servers, a load, and kill -9: nothing acknowledged is lost, no lock has two holders."""
+"""Tests clusters under load while servers are killed. No acknowledged write may be lost, and no
+lock may have two holders."""
 import base64
 import concurrent.futures
 import json
@@ -16,7 +17,8 @@ KILLS = 10
 
 
 class Writer(threading.Thread):
-    """Writes rising numbers to keys of its own through changing servers, and remembers what was acknowledged."""
+    """Writes increasing numbers to its own keys through random servers, and records the
+    acknowledged writes."""
 
     def __init__(self, cluster, name):
         super().__init__(daemon=True)
@@ -38,7 +40,8 @@ class Writer(threading.Thread):
             except (OSError, ValueError, Exception) as error:  # noqa: B014 - any failure is no acknowledgement
                 del error
                 self.failures += 1
-                # Unknown outcome: the key may hold this number; a later acknowledged one overrides it.
+                # The outcome is unknown, so stop checking this key until a later write to it is
+                # acknowledged.
                 self.acknowledged.pop(key, None)
                 time.sleep(0.05)
 
@@ -131,8 +134,10 @@ def test_a_lost_log_is_told_and_not_papered_over():
 
 
 class Locker(threading.Thread):
-    """Takes a lock with a session of its own, holds it a little, gives it back; notes when it surely held it: from after the
-    grant until before the release, and never beyond what its session's TTL guarantees."""
+    """Repeatedly acquires a lock with its own session, holds it briefly and releases it.
+
+    Records the intervals in which it certainly held the lock. Each starts after the grant, and ends
+    before the release or when the session's TTL could have expired."""
 
     def __init__(self, cluster, name, ending):
         super().__init__(daemon=True)
@@ -168,7 +173,7 @@ class Locker(threading.Thread):
                     continue
                 start = time.monotonic()
                 time.sleep(random.uniform(0.01, 0.1))
-                # What a careful client does: it counts on the lock only within the TTL.
+                # Like a careful client, rely on the lock only within the TTL.
                 self.held.append((start, min(time.monotonic(), renewed + self.ttl)))
                 self.ask("PUT", "/v1/kv/lock?release=" + self.session, self.name_text)
             except Exception:  # noqa: BLE001 - the server died or has no leader: end the session, make another
@@ -185,7 +190,7 @@ class Locker(threading.Thread):
 
 
 def assert_never_held_twice(lockers):
-    """All spans in which the lock was held, in order."""
+    """Asserts that the two clients never held the lock at once. Returns all intervals in order."""
     spans = sorted((span + (locker.name_text,)) for locker in lockers for span in locker.held)
     assert len({name for _, _, name in spans}) == 2, "both must have had the lock"
     for before, after in zip(spans, spans[1:]):

@@ -16,9 +16,10 @@ import pytest
 
 from cluster import ROOT, blocks, wait_for
 
-BASE_ROOT = os.environ.get("IMAGE_BASE_ROOT", os.path.join(ROOT, "build", "bare"))  # made by tests/run.sh
+# Created by tests/run.sh.
+BASE_ROOT = os.environ.get("IMAGE_BASE_ROOT", os.path.join(ROOT, "build", "bare"))
 ADDED_BYTES_MAX = 10 << 20
-ADDRESS = "10.1.2.3"  # of eth0 in a container
+ADDRESS = "10.1.2.3"  # address of eth0 in the container
 
 # Makes a debootstrap root resemble a published base image, which has no package lists or caches.
 SLIM = """
@@ -26,7 +27,8 @@ rm -rf /var/lib/apt/lists/* /var/cache/apt/*.bin /var/cache/apt/archives/*.deb /
 echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/unsafe-io
 """
 
-# What a container engine does before it runs the entry point as process 1. $0 is the root, and $1 holds the bind mounts.
+# Imitates the setup that a container engine does before it runs the entry point as process 1. $0 is
+# the root directory, and $1 holds the directories to bind-mount.
 ENGINE = """
 ip link set lo up
 ip link add eth0 type veth peer name eth1
@@ -51,7 +53,7 @@ def output(*command, **more):
 
 
 def file_states(root):
-    """path -> (size, modification time) of everything but directories."""
+    """Returns {path: (size, modification time)} for everything under `root` except directories."""
     return {line[2]: (int(line[0]), line[1]) for line in
             (line.split(" ", 2) for line in output("find", root, "!", "-type", "d", "-printf", r"%s %Ts %P\n").splitlines())}
 
@@ -73,7 +75,7 @@ def build_image(tmp_path_factory):
         output("chroot", base_root, "sh", "-ec", SLIM)
         buildah("config", "--env", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", base)
         buildah("commit", "--quiet", base, "base")
-        # The documented command, with another engine and base.
+        # Run the documented build command, but with buildah and the local base image.
         _, build, *arguments = blocks("how-to/container.md")["build"].split()
         print(buildah(build, "--pull-never", "--build-arg", "BASE=localhost/base",
                       "--build-arg", "BUILD_TYPE=" + os.environ.get("IMAGE_BUILD_TYPE", "None"), *arguments))
@@ -111,7 +113,7 @@ class Container:
         print(self.log())
 
     def init(self):
-        """The id that process 1 has on the host."""
+        """Returns the host pid of the container's process 1."""
         return children(self.process.pid)[0]
 
     def log(self):
@@ -162,12 +164,12 @@ def test_the_default_is_a_development_server_that_is_not_root(image, tmp_path, u
         for pid in (container.init(), *children(container.init())):
             assert set(status(pid, "Uid")) == {"12345" if user == "12345:0" else "100"}
             assert int(status(pid, "CapPrm")[0], 16) == 0
-        assert container.stop() == 1  # as Consul's servers
+        assert container.stop() == 1  # Consul's servers also exit with 1
 
 
 def test_a_server_is_configured_by_variables_and_keeps_its_data(image, tmp_path):
     for name in ("data", "config"):
-        (tmp_path / name).mkdir(0o700)  # They belong to root, as bind mounts that the engine creates do.
+        (tmp_path / name).mkdir(0o700)  # Owned by root, like bind mounts that an engine creates.
     (tmp_path / "config" / "node.hcl").write_text('node_name = "from-file"\n')
     env = {"CONSUL_LOCAL_CONFIG": json.dumps({"datacenter": "east", "node_meta": {"text": "a\\n  *"}, "ports": {"dns": 53}}),
            "CONSUL_BIND_INTERFACE": "eth0", "CONSUL_CLIENT_INTERFACE": "eth1", "CONSUL_ALLOW_PRIVILEGED_PORTS": "",
@@ -207,7 +209,7 @@ def test_read_only_configuration_another_user_and_options_that_override_variable
     (["agent", "-dev"], {"CONSUL_BIND": "-bind=wrong-address", "CONSUL_BIND_INTERFACE": "eth0"}, 1, "wrong-address"),
     (["agent", "-dev"], {"CONSUL_CLIENT": "-client=wrong-address"}, 1, "wrong-address"),
     (["agent", "-dev"], {"CONSUL_CONFIG_DIR": "/tmp", "CONSUL_LOCAL_CONFIG": '{"wrong_key": 1}'}, 1, "/tmp/local.json"),
-    # Only root can read this file, so the error shows who tried.
+    # Only root can read this file, so the error shows whether the command ran as root.
     (["validate", "-config-format=json", "/etc/shadow"], {}, 1, "ermission denied"),
     (["validate", "-config-format=json", "/etc/shadow"], {"CONSUL_DISABLE_PERM_MGMT": ""}, 1, "failed to parse"),
 ])
@@ -220,7 +222,7 @@ def test_arguments_name_a_command_or_a_program(image, tmp_path, arguments, env, 
 @pytest.mark.parametrize("entrypoint", [None, ["consul"]], ids=["entry point", "program alone"])
 def test_process_1_reaps_orphans_and_forwards_signals(image, tmp_path, entrypoint):
     (tmp_path / "data").mkdir()
-    # The script's child outlives it. Its exit status must still reach the check.
+    # The script's child outlives the script. The script's exit status must still reach the check.
     check = {"name": "c", "args": ["sh", "-c", "sleep 0.1 & echo $! >>/consul/data/orphans; exit 1"], "interval": "1s"}
     (tmp_path / "data" / "check.json").write_text(json.dumps({"enable_local_script_checks": True, "check": check}))
     orphans = tmp_path / "data" / "orphans"

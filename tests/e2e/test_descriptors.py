@@ -1,5 +1,6 @@
-"""Descriptors: the server takes as many as the system grants, and when they run out it refuses new
-connections, goes on with the others, and takes new ones again when there are some."""
+"""Tests file descriptor limits. The server raises its limit as far as the system allows. When
+descriptors run out, it closes new connections, keeps serving existing ones, and recovers once
+descriptors are free again."""
 import http.client
 import json
 import os
@@ -12,7 +13,7 @@ SOFT, HARD = 64, 120
 
 
 class Limited(Server):
-    """Started with a low soft and a low hard limit."""
+    """A server that starts with low soft and hard limits on open files."""
 
     def command(self, path):
         return ["prlimit", "--nofile=%d:%d" % (SOFT, HARD)] + super().command(path)
@@ -35,15 +36,17 @@ def test_running_out_of_descriptors_refuses_the_new_and_recovers():
             crowd.append(socket.create_connection((server.address, HTTP_PORT), 60))
 
         def shed():
-            """Some of the crowd were closed for lack of descriptors: nothing else is sent to them."""
+            """Returns the connections that the server has closed. They sent no request, so only a
+            close makes them readable."""
             return select.select(crowd, [], [], 1)[0]
         wait_for("connections that are shed", shed, 60)
-        # A quarter is kept for the log's next segment, the other servers and DNS: they, and one that is accepted and
-        # closed at once, may have some of it for a moment.
+        # The server reserves a quarter of its descriptors for the next log segment, other servers
+        # and DNS. Poll, because those uses and a connection that is being rejected can briefly take
+        # part of the reserve.
         wait_for("a quarter to be free", lambda: len(
             os.listdir("/proc/%d/fd" % server.process.pid)) <= HARD - HARD // 4, 60)
         assert asks(early)
-        early.request("PUT", "/v1/kv/key", "value")  # The log, too, goes on.
+        early.request("PUT", "/v1/kv/key", "value")  # Writes to the Raft log still work too.
         assert early.getresponse().read() == b"true"
         for client in crowd:
             client.close()
@@ -52,7 +55,8 @@ def test_running_out_of_descriptors_refuses_the_new_and_recovers():
 
 
 def test_script_checks_have_the_limit_that_the_server_found():
-    """Some systems grant a billion, and there are programs that close all that they may have."""
+    """Scripts must get the original limit. Some systems allow a billion descriptors, and some
+    programs try to close every possible one."""
     with Cluster(size=1, server_class=Limited, extra={"enable_script_checks": True}) as cluster:
         server = cluster.servers[0]
         script = "until [ $(ulimit -n) = %d ]; do sleep 0.1; done" % SOFT

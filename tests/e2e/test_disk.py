@@ -1,8 +1,7 @@
-"""Servers whose disk fails, stalls or is full; followers that hang; machines that were asleep.
+"""Tests servers whose disk fails, stalls or fills up, followers that hang, and suspended machines.
 
-A sync that fails or hangs, and a clock that was asleep, come from disk_shim.c, which is preloaded; a full disk is a small tmpfs that
-the test mounts and unmounts.
-"""
+The preloaded library disk_shim.c simulates failing or hanging syncs and a suspended clock. A full
+disk is a small tmpfs that the test mounts and unmounts."""
 import json
 import os
 import re
@@ -18,7 +17,8 @@ import pytest
 from cluster import DNS_PORT, PATIENT, Cluster, Server, wait_for
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-# Where it is the disk that moves leadership, not a busy machine; what waits for a leader, or for space, gives up as soon as ever.
+# Long Raft timeouts ensure that only the disk causes leader changes, not a busy machine. Unlike
+# PATIENT, this keeps the default time that requests wait for a leader or for space.
 STEADY = {"performance": {"raft_multiplier": 5}}
 
 
@@ -31,7 +31,8 @@ def build_shim(tmp_path_factory):
 
 
 class ShimmedServer(Server):
-    """A server whose disk does what `disk` says; `shim` is set by the test."""
+    """A server whose disk behavior is selected with disk(). The test sets `shim` to the library's
+    path."""
     shim = None
 
     def mode_path(self):
@@ -46,7 +47,7 @@ class ShimmedServer(Server):
         os.rename(self.mode_path() + ".new", self.mode_path())
 
     def command(self, path):
-        # A program built with a sanitizer wants its own library to be the first one.
+        # AddressSanitizer normally insists that its runtime is the first library loaded.
         return ["env", "LD_PRELOAD=" + self.shim, "DISK_SHIM_FILE=" + self.mode_path(),
                 "ASAN_OPTIONS=verify_asan_link_order=0"] + super().command(path)
 
@@ -83,7 +84,7 @@ def test_a_server_whose_sync_fails_stops_and_recovers(shim):
 
 
 def test_a_leader_whose_disk_hangs_hands_over(shim):
-    # It is the disk that moves leadership, not a busy machine.
+    # Use long Raft timeouts, so that only the disk causes a leader change, not a busy machine.
     with shimmed(shim, 3, performance={**PATIENT["performance"], "disk_stall_timeout": "1s"}) as cluster:
         leader = cluster.wait_leader()
         assert leader.put("k", "1")
@@ -99,7 +100,7 @@ def test_a_leader_whose_disk_hangs_hands_over(shim):
         assert "has not responded for" in leader.log()
         assert "transferring leadership because the disk" in leader.log()
         assert leader.alive()
-        # What it cannot store it does not apply, either; what it has it shows.
+        # The server does not apply entries that it cannot store, but it still serves stale reads.
         assert leader.get_json("/v1/kv/k?stale") is not None
         leader.disk(None)
         cluster.wait_leader(60)
@@ -114,7 +115,7 @@ def test_a_leader_whose_disk_hangs_keeps_its_place_when_told_to(shim):
         others = others_of(cluster, leader)
         deadline = time.monotonic() + 3
         while time.monotonic() < deadline:
-            others[0].put("k", "v")  # Committed by the logs of the others.
+            others[0].put("k", "v")  # The two followers form the quorum.
             time.sleep(0.1)
         assert leader.address in others[0].leader()
         leader.disk(None)
@@ -140,7 +141,7 @@ def test_writes_are_refused_when_the_disk_hangs_and_nobody_can_take_over(shim):
 
 
 def stop_with_a_hung_disk(server):
-    """Up to where the parts are stopped, the log among them, which waits for its disk."""
+    """Hangs the server's disk and starts a shutdown, which then blocks on closing the Raft log."""
     wait_for("a leader", lambda: server.put("k", "1"), 60)
     server.disk("stall")
 
@@ -148,7 +149,7 @@ def stop_with_a_hung_disk(server):
         try:
             server.put("k", "2", timeout=1)
         except (OSError, ValueError):
-            pass  # Nobody waits for it; the disk has it to write.
+            pass  # The client gives up, but the write is still queued for the disk.
         return "has not responded for" in server.log()
     wait_for("a write that the disk does not take", stuck, 60)
     server.process.terminate()
@@ -156,7 +157,8 @@ def stop_with_a_hung_disk(server):
 
 
 def test_a_disk_that_hangs_at_a_stop_does_not_keep_the_process(shim):
-    """Symptom: the log's thread was waited for, and nothing but SIGKILL ended the process."""
+    """Regression test: shutdown waited for the log's thread forever, and only SIGKILL ended the
+    process."""
     with shimmed(shim, 1) as cluster:
         server = cluster.servers[0]
         stop_with_a_hung_disk(server)
@@ -175,7 +177,8 @@ def test_a_second_signal_ends_a_stop_that_hangs(shim):
 
         def ended():
             if server.process.poll() is None:
-                server.process.terminate()  # Again: the first one may be one too early for the guard.
+                # Repeat the signal, because it may arrive before the shutdown guard is active.
+                server.process.terminate()
             return server.process.poll() is not None
         wait_for("the end", ended, 60)
         assert server.process.wait() == 1
@@ -200,8 +203,9 @@ def test_a_slow_disk_is_warned_of_and_measured(shim):
 
 
 def test_a_leader_whose_machine_slept_does_not_trust_its_lease(shim):
-    """CLOCK_MONOTONIC stands still meanwhile. Nobody has answered since, as far as it knows: so it
-    asks before it answers, ends no session, and goes on leading or lets another one lead."""
+    """CLOCK_MONOTONIC does not advance during a suspend. After it, the leader must confirm its
+    leadership before it serves reads, and must not expire sessions. It may then stay leader or be
+    replaced."""
     with shimmed(shim, 3, **PATIENT) as cluster:
         leader = cluster.wait_leader()
         cluster.wait_members()
@@ -210,7 +214,7 @@ def test_a_leader_whose_machine_slept_does_not_trust_its_lease(shim):
         assert status == 200, body
         session = json.loads(body)["ID"]
         leader.disk("suspend")
-        # A busy machine makes pauses of its own.
+        # Look for the simulated pause, because a busy machine causes shorter pauses too.
         wait_for("its noticing", lambda: any(int(pause) >= 39000 for pause in re.findall(
             r"this server was paused, extending sessions.*pause=(\d+)ms", leader.log())), 60)
         wait_for("a write", lambda: others_of(cluster, leader)[0].put("k", "v"), 60)
@@ -221,7 +225,8 @@ def test_a_leader_whose_machine_slept_does_not_trust_its_lease(shim):
 # --- flow control ---
 
 def test_writes_beyond_the_queue_get_503_at_once():
-    """Without a leader 64 MiB may wait; what comes on top is refused, and told to try again."""
+    """Without a leader, up to 64 MiB of writes can wait. Further writes are rejected with
+    Retry-After."""
     with Cluster(size=3, extra={"performance": {"rpc_hold_timeout": "30s"}}) as cluster:
         server = cluster.wait_leader()
         for other in others_of(cluster, server):
@@ -242,16 +247,17 @@ def test_writes_beyond_the_queue_get_503_at_once():
         busy = [answer for answer in answers if answer[0] == 503]
         held = [answer for answer in answers if answer[0] == 500]
         assert len(busy) + len(held) == 160
-        assert 160 - 134 <= len(busy) <= 160 - 120, len(busy)  # 64 MiB are 131 of them.
+        assert 160 - 134 <= len(busy) <= 160 - 120, len(busy)  # 131 writes fit into 64 MiB
         for _, retry_after, body in busy:
             assert retry_after == "1"
             assert body == b"too many writes are waiting, try again"
         assert all(body == b"No cluster leader" for _, _, body in held)
-        assert answers[0][0] == 503  # At once: while the others were held.
+        assert answers[0][0] == 503  # The rejections came first, while the other writes waited.
 
 
 def test_a_stuck_follower_costs_little_memory_and_no_time():
-    """Its link is full at some point; the quorum goes on without it, and it catches up."""
+    """The connection to the paused follower eventually fills up. The quorum continues without the
+    follower, which catches up later."""
     with Cluster(size=3, extra=PATIENT) as cluster:
         leader = cluster.wait_leader()
         stuck = others_of(cluster, leader)[0]
@@ -273,7 +279,8 @@ def test_a_stuck_follower_costs_little_memory_and_no_time():
 # --- full disks ---
 
 class SmallDisk:
-    """A tmpfs on a folder of a server, from before its start to the end of the `with`."""
+    """Mounts a tmpfs on a subdirectory of a server's data_dir until the `with` block ends. Create
+    it before the server starts."""
 
     def __init__(self, server, folder, mib):
         self.path = os.path.join(server.data_dir, folder)
@@ -294,8 +301,8 @@ class SmallDisk:
         return os.path.join(self.path, "filler")
 
     def fill(self, left_kib=0):
-        """Takes all space but so much."""
-        def taken():  # It fails when the server takes some between the two calls.
+        """Fills the disk until only `left_kib` KiB are free."""
+        def taken():  # Retried, because the server may take space between the two calls.
             with open(self.filler(), "wb") as file:
                 free = os.statvfs(self.path)
                 os.posix_fallocate(file.fileno(), 0, free.f_bavail * free.f_frsize - left_kib * 1024)
@@ -307,7 +314,8 @@ class SmallDisk:
 
 
 def write_until_refused(server, text, value, writes):
-    """Puts until it is answered 500 with `text`; returns how many were taken."""
+    """Writes until the server responds with 500 and `text`. Returns the number of accepted
+    writes."""
     for number in range(writes):
         status, _, body = server.request("PUT", "/v1/kv/fill/%d" % number, value, timeout=60)
         if status != 200:
@@ -319,16 +327,18 @@ def write_until_refused(server, text, value, writes):
 
 @pytest.fixture(name="three")
 def three_stopped():
-    """Three servers that the test starts, on disks that it makes. It is these that move leadership, not a busy machine."""
+    """A three-server cluster that is not started yet, so that the test can mount its disks
+    first."""
     cluster = Cluster(size=3, extra=STEADY)
     try:
         yield cluster
     finally:
-        cluster.close(True)  # Whether the test failed is not known here; pytest shows it only then.
+        cluster.close(True)  # Always print the logs; pytest shows them only if the test failed.
 
 
 def write_until_handed_over(leader, value, writes):
-    """Until it says so; returns how many writes were taken. In between it may refuse some."""
+    """Writes until the leader logs a leadership transfer. Returns the number of accepted writes;
+    some may be rejected along the way."""
     taken = 0
     for number in range(writes):
         taken += leader.request("PUT", "/v1/kv/fill/%d" % number, value, timeout=60)[0] == 200
@@ -339,7 +349,7 @@ def write_until_handed_over(leader, value, writes):
 
 
 def another_leads(cluster, server):
-    """Waits until another server leads, by its own word; returns it."""
+    """Waits until a server other than `server` reports itself as leader, and returns it."""
     found = []
 
     def leads():
@@ -353,10 +363,10 @@ def another_leads(cluster, server):
 
 
 def leader_besides(cluster, server):
-    """Waits for a leader; if that is `server`, moves leadership to another one. Returns the leader."""
+    """Returns a leader other than `server`, transferring leadership if necessary."""
     leader = cluster.wait_leader()
     if leader is server:
-        # The next one may not have been elected in time on a busy machine.
+        # Retry, because the transfer can time out on a busy machine.
         wait_for("a hand-over", lambda: server.request(
             "PUT", "/v1/operator/raft/transfer-leader")[0] == 200, 60)
         leader = another_leads(cluster, server)
@@ -370,24 +380,25 @@ def create_session(server):
 
 
 def test_a_follower_whose_disk_another_program_fills_serves_on(three):
-    """Symptom: its clients' reads and renewals waited 7 s and failed, so Patroni's leaders there stepped down."""
+    """Regression test: reads and session renewals on such a follower waited 7 s and failed, so
+    Patroni primaries that used it were demoted."""
     follower = three.servers[0]
     with SmallDisk(follower, ".", 300) as disk:
         three.start()
         leader = leader_besides(three, follower)
         session = create_session(follower)
         disk.fill()
-        for number in range(400):  # More than the pages that the store has free.
+        for number in range(400):  # Enough to use up the store's free pages.
             assert leader.put("new/%d" % number, "v" * 1000)
         assert len(follower.get_json("/v1/kv/new/?keys")) == 400
         assert follower.request("PUT", "/v1/session/renew/" + session)[0] == 200
         assert follower.request("PUT", "/v1/kv/leader?acquire=" + session, b"me")[2] == b"true"
-        follower.kill()  # It would write to the disk that goes now.
+        follower.kill()  # Stop it before its disk is unmounted.
 
 
 def test_a_leader_whose_disk_of_the_log_is_full_hands_over(three):
-    """The spare segment cannot be made: on the leader alone, where all others have space, then on all
-    that are left: they refuse writes until one has space."""
+    """The leader cannot allocate its spare log segment while the followers have space. It transfers
+    leadership, and rejects its own clients' writes until it has space again."""
     value = os.urandom(500 * 1024)
     with SmallDisk(three.servers[0], "raft", 140) as one, \
             SmallDisk(three.servers[1], "raft", 140) as two, \
@@ -397,12 +408,12 @@ def test_a_leader_whose_disk_of_the_log_is_full_hands_over(three):
         disks = dict(zip(three.servers, (one, two, three_disk)))
         for server in others_of(three, leader):
             disks[server].resize(500)
-        assert write_until_handed_over(leader, value, 150) > 50  # 75 MiB, more than a segment
+        assert write_until_handed_over(leader, value, 150) > 50  # 75 MiB, more than one segment
         assert "disk of the Raft log is full" in leader.log()
         follower = leader
         leader = another_leads(three, follower)
         assert leader.put("more", "1", timeout=60)
-        # Who is full takes no writes of its own clients, and shows what it has.
+        # A server with a full disk rejects its own clients' writes but still serves reads.
         status, _, body = follower.request("PUT", "/v1/kv/more", "2", timeout=60)
         assert status == 500 and b"no space left on the Raft log's disk" in body, body
         assert follower.get_json("/v1/kv/fill/0?consistent") is not None
@@ -426,9 +437,9 @@ def test_where_every_disk_of_the_log_is_full_the_leader_stays(three):
 
 
 def test_a_full_disk_of_the_state_moves_leadership_and_refuses_what_grows(three):
-    """On the leader before it happens, by a reserve: it hands over to one that has space, and refuses
-    where none has. On a follower when it does: that stops to apply, and goes on when there is
-    space."""
+    """A leader acts when its free space drops to a reserve: it transfers leadership to a server
+    that has space, or rejects growing writes if there is none. A follower stops applying entries
+    when its disk is full, and resumes when space is available."""
     value = os.urandom(500 * 1024)
     with SmallDisk(three.servers[0], "state", 400) as one, \
             SmallDisk(three.servers[1], "state", 400) as two, \
@@ -448,7 +459,8 @@ def test_a_full_disk_of_the_state_moves_leadership_and_refuses_what_grows(three)
         assert "free disk space or raise limits.state_max_size" in \
             leader.request("PUT", "/v1/kv/x", value)[2].decode()
         assert leader.get_json("/v1/kv/more") is not None
-        assert leader.request("DELETE", "/v1/kv/fill/?recurse")[0] == 200  # Frees space.
+        # Deletes are still accepted.
+        assert leader.request("DELETE", "/v1/kv/fill/?recurse")[0] == 200
         for server in three.servers:
             disks[server].resize(400)
         wait_for("writes again", lambda: leader.put("more", "1"), 60)
@@ -457,7 +469,7 @@ def test_a_full_disk_of_the_state_moves_leadership_and_refuses_what_grows(three)
         follower = others_of(three, leader)[0]
         session = create_session(follower)
         disks[follower].fill()
-        for number in range(200):  # More than what the follower holds in reserve.
+        for number in range(200):  # Enough to use up the follower's reserve.
             assert leader.put("again/%d" % number, value)
         wait_for("the follower's word",
                  lambda: "cannot be written until there is space" in follower.log(), 60)
@@ -470,7 +482,8 @@ def test_a_full_disk_of_the_state_moves_leadership_and_refuses_what_grows(three)
 
 
 def test_a_follower_without_space_for_a_restored_state_follows_when_there_is(three):
-    """What came is put aside in space that was freed; putting it in place needs as much again."""
+    """The follower can stage the archive in pages that were freed earlier, but loading it needs as
+    much space again."""
     value = os.urandom(500 * 1024)
     with SmallDisk(three.servers[0], "state", 400) as disk:
         three.start()
@@ -486,12 +499,13 @@ def test_a_follower_without_space_for_a_restored_state_follows_when_there_is(thr
         status, _, text = leader.request("PUT", "/v1/snapshot", archive, timeout=120)
         assert status == 200, text
         assert leader.get_json("/v1/kv/restored/?keys") is not None
-        assert leader.put("new", "1")  # The others go on.
+        assert leader.put("new", "1")  # The other servers keep working.
         wait_for("the follower's word", lambda: "not enough space to load the restored state"
                  in follower.log() or "cannot be written until there is space" in follower.log(), 60)
         assert follower.alive()
-        assert follower.get_json("/v1/kv/old?stale") is not None  # All of the old state,
-        assert follower.request("GET", "/v1/kv/restored/?keys&stale")[0] == 404  # none of the new.
+        assert follower.get_json("/v1/kv/old?stale") is not None  # It keeps the old state.
+        # It shows nothing of the new state.
+        assert follower.request("GET", "/v1/kv/restored/?keys&stale")[0] == 404
         wait_for("its metric", lambda: any(
             gauge["Name"].endswith("state.full") and gauge["Value"] == 1
             for gauge in follower.get_json("/v1/agent/metrics")["Gauges"]), 60)
@@ -506,7 +520,7 @@ NO_ROOM = "not enough space to load the"
 
 
 def gauge_of(server, name):
-    """Of a gauge of the server; None: it is not told yet."""
+    """Returns the value of one of the server's gauges, or None if it has not been reported yet."""
     for gauge in server.get_json("/v1/agent/metrics")["Gauges"]:
         if gauge["Name"].endswith("." + name):
             return gauge["Value"]
@@ -514,14 +528,15 @@ def gauge_of(server, name):
 
 
 def cluster_with_few_logs():
-    """Whose servers soon need a snapshot."""
+    """Returns a cluster that compacts its log early, so a lagging follower soon needs a
+    snapshot."""
     return Cluster(size=3, extra={**STEADY, "raft_snapshot_threshold": 20, "raft_snapshot_interval": "100ms",
                                   "raft_trailing_logs": 5})
 
 
 def fetch_without_room(cluster, follower, disk):
-    """Starts all; the follower then has an old state, and a snapshot of a new one without room for
-    it on `disk`."""
+    """Starts the cluster and leaves `follower` with an old state and a newer snapshot that does not
+    fit on `disk`."""
     value = os.urandom(500 * 1024)
     cluster.start()
     leader = cluster.wait_leader()
@@ -535,13 +550,14 @@ def fetch_without_room(cluster, follower, disk):
     for number in range(80):
         assert leader.put("k/%d" % number, value)
     assert leader.request("DELETE", "/v1/kv/old")[0] == 200
-    disk.fill(left_kib=8192)  # Half of which the store may allocate ahead.
+    disk.fill(left_kib=8192)  # The store may preallocate half of this.
     follower.start()
     wait_for("its word", lambda: NO_ROOM in follower.log(), 60)
 
 
 def test_a_follower_without_space_for_a_snapshot_follows_when_there_is():
-    """It shows the old state meanwhile, says that it is full, and does not fill its log with that."""
+    """While it waits, the follower serves the old state, reports that it is full, and logs the
+    problem only once."""
     cluster = cluster_with_few_logs()
     follower = cluster.servers[0]
     failed = True
@@ -551,7 +567,7 @@ def test_a_follower_without_space_for_a_snapshot_follows_when_there_is():
             wait_for("its metric", lambda: gauge_of(follower, "state.full") == 1, 60)
             assert follower.get_json("/v1/kv/old?stale") is not None
             assert follower.get_json("/v1/kv/k/59?keys&stale") is None
-            # The tries do not use up what others may need.
+            # The retries must not use up the remaining space.
             assert os.statvfs(disk.path).f_bavail * os.statvfs(disk.path).f_frsize > 3 << 20
             disk.clear()
             wait_for("the leader's state",
@@ -571,8 +587,8 @@ def rcode_of(server, name):
 
 @pytest.mark.parametrize("state", ["old", "lost"])
 def test_a_server_that_is_restarted_without_room_for_its_snapshot_starts(state):
-    """It follows, tells what is missing, shows the old state if it has one, and nothing if that was
-    lost with the machine; and it goes on when there is space."""
+    """The server starts as a follower and logs how much space it needs. It serves its old state, or
+    errors if that state was lost, and catches up when space is available."""
     cluster = cluster_with_few_logs()
     follower = cluster.servers[0]
     failed = True
@@ -598,13 +614,13 @@ def test_a_server_that_is_restarted_without_room_for_its_snapshot_starts(state):
             status, headers, body = follower.request("GET", "/v1/kv/old?stale")
             if state == "old":
                 assert status == 200
-                assert int(headers["X-Consul-LastContact"]) > 1000  # It is that old.
+                assert int(headers["X-Consul-LastContact"]) > 1000  # shows how stale the state is
                 assert rcode_of(follower, "server-2.node.consul") == dns.rcode.NOERROR
             else:
                 assert status == 500 and b"no space left for the state of this server" in body, body
                 assert rcode_of(follower, "server-2.node.consul") == dns.rcode.SERVFAIL
             leader = cluster.wait_leader()
-            assert leader.put("new", "1")  # The others go on.
+            assert leader.put("new", "1")  # The other servers keep working.
             disk.clear()
             wait_for("the leader's state", lambda: follower.get_json("/v1/kv/new?stale"), 60)
             cluster.wait_equal(60)
@@ -627,7 +643,8 @@ class LimitedServer(Server):
 
 
 def test_a_state_at_its_limit_refuses_what_grows():
-    """As on a full disk; a follower with a lower limit stops to apply and needs a higher one."""
+    """Reaching state_max_size is handled like a full disk. A follower with a lower limit stops
+    applying entries until its limit is raised."""
     value = os.urandom(500 * 1024)
     with Cluster(size=3, server_class=LimitedServer, extra=PATIENT) as cluster:
         leader = cluster.wait_leader()
@@ -646,13 +663,14 @@ def test_a_state_at_its_limit_refuses_what_grows():
         follower.start()
         wait_for("what it missed",
                  lambda: follower.get_json("/v1/kv/k/119?keys&stale") is not None, 60)
-        # The same limit for a leader.
+        # Now make the leader reach its limit.
         leader.stop()
         leader.state_max_mib = 120
         leader.start()
         cluster.wait_leader()
         path = "/v1/operator/raft/transfer-leader?id=" + leader.get_json("/v1/agent/self")["Config"]["NodeID"]
-        # It may not have all that it needs in time on a busy machine.
+        # Retry, because on a busy machine the target may not catch up before the transfer times
+        # out.
         wait_for("a hand-over", lambda: cluster.wait_leader() is leader or
                  follower.request("PUT", path)[0] == 200, 60)
         wait_for("its leadership", lambda: cluster.wait_leader() is leader, 60)
@@ -662,7 +680,7 @@ def test_a_state_at_its_limit_refuses_what_grows():
 
 
 def test_a_full_disk_of_snapshots_stops_no_writes():
-    """They are tried again; the log keeps what they would have replaced."""
+    """Failed snapshots are retried, and the log keeps the entries that they would have replaced."""
     with_snapshots = {"raft_snapshot_threshold": 20, "raft_snapshot_interval": "100ms",
                       "raft_trailing_logs": 5}
     cluster = Cluster(size=1, extra=with_snapshots)
@@ -720,7 +738,8 @@ def test_a_follower_without_space_for_a_snapshot_gets_it_later():
 
 @pytest.mark.parametrize("left_kib", [0, 8, 64, 1024])
 def test_a_server_that_finds_no_space_at_its_start_says_so(left_kib):
-    """Whatever it is that does not fit: the node id, the mark of the store, a segment."""
+    """The error must be clear regardless of which file does not fit: the node id, the store's mark
+    file or a log segment."""
     cluster = Cluster(size=1)
     server = cluster.servers[0]
     failed = True
@@ -743,13 +762,14 @@ def test_a_server_that_finds_no_space_at_its_start_says_so(left_kib):
 
 
 def test_a_client_agent_serves_on_with_a_full_disk():
-    """It starts, too: programs on its host need it more than it needs the disk."""
+    """The agent must even start on a full disk, because local programs depend on it."""
     with Cluster(size=1) as cluster:
         agent = cluster.start_agent()
         wait_for("the agent", lambda: agent.put("a", "1"), 60)
         agent.kill()
         with SmallDisk(agent, "", 2) as disk:
-            for _ in range(2):  # Nothing is there at first, not even the node's id; then a little.
+            # The first start finds no files, not even a node id. The second may find some.
+            for _ in range(2):
                 disk.fill()
                 agent.start()
                 wait_for("the agent", lambda: agent.put("a", "2"), 60)

@@ -1,5 +1,5 @@
-"""The DNS clients that people use: each finds what is registered, follows a failover, and gets large
-answers whole. test_dns_recipes.py has the resolvers and proxies that stand between."""
+"""Tests common DNS clients. Each must find registered services, follow a failover and receive large
+responses in full. test_dns_recipes.py covers forwarding resolvers and proxies."""
 import contextlib
 import json
 import os
@@ -21,7 +21,7 @@ import pytest
 from cluster import DNS_PORT, HTTP_PORT, SERF_PORT, SERVER_PORT, Cluster, wait_for
 
 WIDE = 100
-# What waits for a leader gives up soon.
+# With these settings, requests wait only briefly for a leader.
 QUICK = {"performance": {"raft_multiplier": 5, "rpc_hold_timeout": "4s"}}
 MASTER = "master.pg.service.consul"
 CARES_PROGRAM = r"""
@@ -64,7 +64,8 @@ int main(int argc, char **argv)
 }
 """
 
-# What PostgreSQL's and other programs do on Alpine: prints each address once.
+# Resolves a name with getaddrinfo(), as PostgreSQL and other programs do, and prints each address
+# once. Built with musl, it behaves like a program on Alpine.
 ADDRESSES_PROGRAM = r"""
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -117,7 +118,8 @@ def run(*command, **more):
 
 
 def free_port(address="127.0.0.1"):
-    """None that the kernel gives to clients: one of those could have it by the time that it is used."""
+    """Returns a free port below the ephemeral range, so that no client socket can take it before it
+    is used."""
     for _ in range(100):
         port = random.randint(20000, 28000)
         with socket.socket() as tcp, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
@@ -132,7 +134,7 @@ def free_port(address="127.0.0.1"):
 
 @contextlib.contextmanager
 def running(command, path, **more):
-    """Runs until the end of the block; its output goes to `path`."""
+    """Runs a command until the `with` block ends, with its output in `path`."""
     with open(path, "w", encoding="utf-8") as log:
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **more)
     try:
@@ -148,7 +150,7 @@ def running(command, path, **more):
 
 @contextlib.contextmanager
 def daemon(command, address, port, path):
-    """Yields when the program answers DNS at all."""
+    """Runs a DNS daemon, and enters the `with` block once it responds to a query."""
     with running(command, path) as process:
         def answers():
             assert process.poll() is None, open(path, encoding="utf-8").read()
@@ -233,7 +235,8 @@ def test_c_ares_as_a_stub_reads_srv(server):
 
 
 def test_dnsmasq_caches_what_may_be_kept_and_nothing_else():
-    """Some releases of dnsmasq keep only answers that have RA set; with advertise_ra all keep."""
+    """Some dnsmasq releases cache only responses that have the RA flag. With advertise_ra, all of
+    them cache."""
     config = {"dns_config": {"service_ttl": {"kept": "30s"}, "advertise_ra": True}}
     with Cluster(size=1, extra=config) as cluster:
         one = cluster.servers[0]
@@ -245,7 +248,7 @@ def test_dnsmasq_caches_what_may_be_kept_and_nothing_else():
             for _ in range(3):
                 assert addresses("127.0.0.1", port, "kept.service.consul") == ["10.7.0.1"]
             wait_for("its saying so", lambda: "cached kept.service.consul is 10.7.0.1" in log(), 60)
-            # What has no time to live is never kept, so that a failover is seen at once.
+            # Records with a TTL of 0 are never cached, so a failover is visible immediately.
             for address in ("10.8.1.1", "10.8.1.2"):
                 set_master(one, address)
                 assert addresses("127.0.0.1", port) == [address]
@@ -318,7 +321,8 @@ def test_musl_through_dnsmasq_follows_the_master(server, musl):
 
 
 def test_resolvers_of_the_c_libraries_ask_us_directly(musl):
-    """musl and glibc ask for A and AAAA at once; where one has no records, the other counts."""
+    """musl and glibc query A and AAAA together. An empty response to one must not hide the records
+    of the other."""
     need_mounts()
     ports = {"http": HTTP_PORT, "dns": 53, "server": SERVER_PORT, "serf_lan": SERF_PORT,
              "serf_wan": -1}
@@ -336,8 +340,8 @@ def test_resolvers_of_the_c_libraries_ask_us_directly(musl):
                 assert run_here("getent", "ahosts", MASTER).split()[0] == master
             assert run_here(musl, "six.service.consul").split() == ["fd00::6"]
             assert run_here("getent", "ahostsv6", "six.service.consul").split()[0] == "fd00::6"
-            # Outside the domain, and a name in it that leads out, to A also for AAAA: musl has it
-            # twice then.
+            # Resolve an external name, and a service whose address is an external name. For the
+            # service, the AAAA response also has the A record, so musl returns the address twice.
             for name in ("db.example.org", "out.service.consul"):
                 assert set(run_here(musl, name).split()) == {"192.0.2.7"}
                 assert run_here("getent", "ahostsv4", name).split()[0] == "192.0.2.7"
@@ -348,7 +352,7 @@ def test_resolvers_of_the_c_libraries_ask_us_directly(musl):
 
 @contextlib.contextmanager
 def recursor_with(port, *records):
-    """dnsmasq as one that knows `records` of example.org alone."""
+    """Runs dnsmasq as a recursor that knows only the given `records` in example.org."""
     with tempfile.TemporaryDirectory() as folder:
         command = ["dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts",
                    "--user=root", "--bind-interfaces", "--listen-address=127.0.0.1",
@@ -359,7 +363,8 @@ def recursor_with(port, *records):
 
 
 def test_names_outside_the_domain_come_from_a_recursor_as_they_are():
-    """The first recursor is not there. What does not fit says so, and is whole over TCP."""
+    """The first recursor is down. A response that is too large has the TC flag over UDP and is
+    complete over TCP."""
     ports = [free_port(), free_port()]
     records = ["--host-record=www.example.org,192.0.2.10,2001:db8::10",
                "--srv-host=_db._tcp.example.org,www.example.org,5432,1,2",
@@ -381,11 +386,12 @@ def test_names_outside_the_domain_come_from_a_recursor_as_they_are():
                         assert bool(ours.flags & dns.flags.TC) is cut
                         assert cut or len(ours.answer[0]) == 30
         text = run("dig", "@" + address, "-p", str(DNS_PORT), "+short", "wide.example.org", "TXT")
-        assert len(text.splitlines()) == 30  # dig asks again by itself
+        assert len(text.splitlines()) == 30  # dig retries over TCP by itself
 
 
 def test_a_recursor_may_be_a_host_name():
-    """It is looked up while the server runs; until then, and only then, it is as if not there."""
+    """The host name is resolved in the background, and the recursor is ignored until then. A reload
+    must not lose the resolved address."""
     port = free_port()
     extra = {"recursors": ["localhost:%d" % port]}
     with Cluster(size=1, extra=extra) as cluster, \
@@ -402,7 +408,7 @@ def test_a_recursor_may_be_a_host_name():
 
 
 def test_a_reload_changes_settings_but_no_names():
-    """Domains and datacenter are what the server began with until it starts anew, as with Consul."""
+    """As in Consul, changing the domains or the datacenter requires a restart."""
     with Cluster(size=1, extra={"domain": "one.example"}) as cluster:
         one = cluster.servers[0]
         node = one.name + ".node."
@@ -439,8 +445,8 @@ def test_dns_goes_on_without_a_leader():
 
 
 def test_without_allow_stale_every_server_answers_as_the_leader():
-    """What a write has told is seen by the next question to any server; without a leader nobody
-    answers, and says so in time."""
+    """After a write is acknowledged, the next query to any server reflects it. Without a leader,
+    queries get SERVFAIL before the client times out."""
     with Cluster(size=3, extra={**QUICK, "dns_config": {"allow_stale": False}}) as cluster:
         leader = cluster.wait_leader()
         cluster.wait_members()
@@ -476,13 +482,14 @@ def test_only_answers_that_are_too_old_are_kept_back():
             return answer.rcode() == dns.rcode.SERVFAIL
         wait_for("an end of stale answers", fails, 60)
         assert set(seen[:-1]) <= {dns.rcode.NOERROR}
-        # With a quorum again it is as young as can be.
+        # Once the quorum is back, the data is current again.
         cluster.servers[1].start()
         wait_for("answers again", lambda: not fails(), 60)
 
 
 def test_answers_read_the_same_by_an_independent_decoder(server):
-    """Questions of many shapes: each answer can be read, and says again what was read."""
+    """For many kinds of queries, dnspython must be able to decode the response and re-encode it
+    without change."""
     set_master(server, "10.8.5.1")
     names = [MASTER, "wide.service.consul", "n1.node.consul", "consul", "x.consul", "none.consul",
              "0a070001.addr.consul", "1.0.7.10.in-addr.arpa", "_wide._tcp.service.consul",

@@ -1,5 +1,5 @@
-"""Messages of all kinds, good and broken, to a server with a small catalog behind it: whatever it
-answers can be read by a decoder that is not ours (dnspython), and fits who asked."""
+"""Sends valid and malformed DNS messages to a server with a small catalog. Every response must be
+readable by an independent decoder (dnspython) and fit the client's size limit."""
 import os
 import random
 import socket
@@ -39,7 +39,7 @@ def server():
 
 
 def whole_questions(draw):
-    """Well-formed ones, of names and types that are there or nearly."""
+    """Yields well-formed queries for names and types that exist or nearly exist."""
     labels = ["consul", "alt", "example", "service", "node", "addr", "query", "connect", "dc1", "dc",
               "n1", "web", "many", "_web", "_tcp", "_Master", "a", "b", "six", "alias", "inside",
               "0a070001", "arpa", "in-addr", "10", "7", "0", "1", "x" * 63]
@@ -84,21 +84,22 @@ def messages():
     corpus = []
     for name in sorted(os.listdir(CORPUS)):
         with open(os.path.join(CORPUS, name), "rb") as file:
-            corpus.append(file.read()[1:4001])  # the first byte chooses settings
+            # The fuzz target uses the first byte to select settings.
+            corpus.append(file.read()[1:4001])
     good = list(whole_questions(draw))
     return corpus + good + list(mutants(draw, corpus + good))
 
 
 def check(question, answer, limit):
-    """What holds for every answer, whatever the question."""
+    """Checks the properties that every response must have, and returns the decoded response."""
     assert len(answer) <= limit
     assert answer[:2] == question[:2] and answer[2] & 0x80
     if answer[2] >> 3 & 0xf not in (dns.opcode.QUERY, dns.opcode.NOTIFY):
-        # The decoder knows only some of these: a header alone, that says so.
+        # dnspython cannot decode every opcode, so check by hand for a bare NOTIMP header.
         assert len(answer) == 12 and answer[3] & 0xf == dns.rcode.NOTIMP
         assert answer[4:] == bytes(8)
         return dns.message.Message()
-    decoded = dns.message.from_wire(answer)  # fails on what it cannot read, and on bytes behind
+    decoded = dns.message.from_wire(answer)  # also fails on trailing bytes
     assert decoded.rcode() < 6
     again = dns.message.from_wire(decoded.to_wire(max_size=65535))
     assert again == decoded
@@ -109,11 +110,12 @@ def check(question, answer, limit):
 
 
 def largest(question):
-    """What the asker says that it takes."""
+    """Returns the largest UDP response that the sender of this query accepts."""
     try:
         decoded = dns.message.from_wire(question, ignore_trailing=True)
     except (dns.exception.DNSException, ValueError):
-        return 65535  # not readable for the decoder; ours may be more patient
+        # The limit is unknown, because Proconsul may accept a query that dnspython rejects.
+        return 65535
     return max(512, decoded.payload) if decoded.edns >= 0 else 512
 
 
@@ -125,7 +127,8 @@ def test_every_answer_can_be_read_and_fits(server):
         for message in messages():
             if message[:2] == SENTINEL[:2]:
                 continue
-            # One thread answers in order: if the known answer comes first, there is no other.
+            # One thread responds in order. If the sentinel's response arrives first, the message
+            # got no response.
             udp.send(message)
             udp.send(SENTINEL)
             answer = udp.recv(65535)
@@ -142,7 +145,8 @@ def test_every_answer_can_be_read_and_fits(server):
 
 
 def over_tcp(server, answered):
-    """The same, many in flight: in order, with the same codes, nothing cut."""
+    """Pipelines the same queries over TCP. The responses must be in order, have the same codes, and
+    not be truncated."""
     with socket.create_connection((server.address, DNS_PORT), 30) as tcp:
         stream = tcp.makefile("rb")
         for at in range(0, len(answered), 50):

@@ -1,8 +1,9 @@
-"""The programs of docs/how-to/dns-forwarding.md before three servers of ours, each with the configuration that the page shows.
+"""Runs each program in docs/how-to/dns-forwarding.md in front of three Proconsul servers, with the
+configuration from that page.
 
-The blocks are read out of the page; a test changes addresses and ports in them, and adds where the program listens and a
-resolver for other names that nobody runs. What validates DNSSEC does so here, too.
-"""
+The tests read the page's code blocks and replace the addresses and ports. They add a listen
+address, and an unreachable forwarder for all other names. DNSSEC validation is enabled in the
+programs that normally validate."""
 import concurrent.futures
 import contextlib
 import functools
@@ -28,9 +29,11 @@ from test_dns_clients import (MASTER, WIDE, addresses, ask, daemon, dnsmasq, fre
                               running, set_master)
 
 ROOT_KEY = "20326 8 2 %sE06D44B80B8F1D39A95C0B0D7C65D08458E880409BBC683457104237C7F8EC8D%s"
-# Its package would take /etc/resolv.conf over, so tests/run.sh only unpacks it.
+# tests/run.sh only unpacks systemd-resolved here, because installing it would take over
+# /etc/resolv.conf.
 UNPACKED = os.path.join(ROOT, "build", "unpacked")
-# systemd-resolved with a user, a configuration and a /run of its own; there is no bus to wait for.
+# Runs systemd-resolved with its own user, configuration and /run, so that it does not wait for
+# D-Bus.
 RESOLVED_SCRIPT = r"""
 cd "$1" && mount -t tmpfs tmpfs /run && mkdir -p /run/systemd/resolve /etc/systemd &&
 chown 996:996 /run/systemd/resolve && mount --bind passwd /etc/passwd &&
@@ -38,7 +41,8 @@ mount --bind group /etc/group && mount -t tmpfs tmpfs /etc/systemd &&
 cp resolved.conf /etc/systemd/ && chmod 644 /etc/systemd/resolved.conf &&
 LD_LIBRARY_PATH=$3 exec "$2"
 """
-# Name on the page: command, and its files. `one` and `two` are the page's blocks.
+# Heading on the page -> (command, configuration files). `one` and `two` stand for the page's code
+# blocks.
 RESOLVERS = {
     "dnsmasq": ("dnsmasq --no-daemon --conf-file=%(folder)s/conf --no-resolv --no-hosts --user=root --bind-interfaces"
                 " --listen-address=127.0.0.1 --port=%(port)d --log-facility=- --pid-file=", {"conf": "%(one)s"}),
@@ -138,7 +142,8 @@ resolv_conf = %(folder)s/resolv.conf
 
 
 def blocks(name, cluster):
-    """What the page shows below the program's heading, with the cluster's addresses."""
+    """Returns the code blocks under the program's heading, with the cluster's addresses filled
+    in."""
     with open(os.path.join(ROOT, "docs", "how-to", "dns-forwarding.md"), encoding="utf-8") as file:
         part = file.read().split("\n### %s\n" % name)[1].split("\n#")[0]
     found = re.findall(r"^```\w*\n(.*?)^```", part, re.S | re.M)
@@ -156,7 +161,7 @@ def write_files(folder, files, values):
 
 @contextlib.contextmanager
 def resolver(name, cluster):
-    """Runs the program; yields its port on 127.0.0.1."""
+    """Runs the named resolver and yields its port on 127.0.0.1."""
     command, files = RESOLVERS[name]
     if name == "PowerDNS Recursor" and not run("dpkg-query", "-Wf", "${Version}", "pdns-recursor").startswith("4."):
         files = POWERDNS_5_FILES
@@ -173,7 +178,7 @@ def resolver(name, cluster):
 
 
 def add_resolved_user(folder):
-    """passwd and group as on this machine, with the user that systemd-resolved wants."""
+    """Writes copies of /etc/passwd and /etc/group that include the systemd-resolve user."""
     for file, line in (("passwd", "systemd-resolve:x:996:996::/:/usr/sbin/nologin\n"),
                        ("group", "systemd-resolve:x:996:\n")):
         with open("/etc/" + file, encoding="utf-8") as old, \
@@ -185,7 +190,7 @@ def add_resolved_user(folder):
 
 @pytest.fixture(name="cluster", scope="module")
 def three_servers():
-    # A server that a test stops for seconds stays what it was: no elections between.
+    # Long Raft timeouts make elections less likely while a test pauses a server.
     with Cluster(size=3, extra={"dns_config": {"enable_truncate": True}, "performance": {"raft_multiplier": 5}}) as cluster:
         leader = cluster.wait_leader()
         for i in range(1, WIDE + 1):
@@ -199,7 +204,8 @@ def remove_master(server):
 
 @pytest.fixture(name="port_of", scope="module")
 def running_resolvers(cluster):
-    """Name -> port on 127.0.0.1 of the program, which runs from the first use until all tests are over."""
+    """Yields a function that returns a resolver's port on 127.0.0.1. Each resolver starts on first
+    use and runs until the module's tests end."""
     with contextlib.ExitStack() as stack:
         yield functools.cache(lambda name: stack.enter_context(resolver(name, cluster)))
 
@@ -214,7 +220,7 @@ def test_resolver_follows_the_primary(cluster, port_of, name):
     assert len(ask("127.0.0.1", port, "wide.service.consul", "SRV", tcp=True)) == WIDE
     set_master(leader, "10.8.1.2")
     wait_for("the second primary", lambda: addresses("127.0.0.1", port) == ["10.8.1.2"], 30)
-    # So long others keep it who ask this program.
+    # The resolver's own clients must not cache the record for more than a second.
     assert ask("127.0.0.1", port, MASTER, "A").rrset.ttl <= 1
 
     remove_master(leader)
@@ -234,7 +240,8 @@ def ask_through_all(port_of, function):
 
 @contextlib.contextmanager
 def silent(servers):
-    """They neither answer nor refuse, as when their hosts are cut off."""
+    """Pauses the servers, so that they neither respond nor refuse connections, as if their hosts
+    were cut off."""
     for server in servers:
         server.pause()
     try:
@@ -245,7 +252,7 @@ def silent(servers):
 
 
 def test_one_silent_server_costs_no_answers(cluster, port_of):
-    """Those who ask repeat a question that got no answer, as all clients do."""
+    """Like any real client, the test's client retries a query that gets no response."""
     for index, server in enumerate(cluster.servers):
         def ask_new_names(name, port, first=10 * index + 1):
             for number in range(first, first + 10):
@@ -269,23 +276,23 @@ def test_answers_come_back_with_the_servers(cluster, port_of):
         wait_for("an answer through " + name, answer, 30)
 
     for name in RESOLVERS:
-        port_of(name)  # A resolver counts as started when it answers, and for that it needs the servers.
+        port_of(name)  # Start each resolver now, because its readiness check needs the servers.
     with silent(cluster.servers):
         ask_through_all(port_of, fails)
     ask_through_all(port_of, answers)
 
 
 class Backend(socketserver.BaseRequestHandler):
-    """Takes PostgreSQL's place: says at which address it was reached."""
+    """A stand-in for PostgreSQL that sends the address on which it accepted the connection."""
 
     def handle(self):
-        with contextlib.suppress(OSError):  # checks of a proxy hang up
+        with contextlib.suppress(OSError):  # a proxy's health check disconnects at once
             self.request.sendall(self.request.getsockname()[0].encode())
 
 
 @pytest.fixture(name="backends", scope="module")
 def many_backends(cluster):
-    """Yields the addresses and their common port."""
+    """Starts the backends and yields their addresses and their common port."""
     found = [cluster.network + str(number) for number in range(201, 213)]
     port = free_port(found[0])
     with contextlib.ExitStack() as stack:
@@ -297,7 +304,7 @@ def many_backends(cluster):
 
 
 def reached(port):
-    """Which backend one comes to through the proxy; empty if to none."""
+    """Returns the address of the backend that the proxy connects to, or "" if there is none."""
     try:
         with socket.create_connection(("127.0.0.1", port), 30) as connection:
             return connection.makefile().read()
@@ -307,7 +314,7 @@ def reached(port):
 
 @contextlib.contextmanager
 def proxy(name, cluster, backend_port):
-    """Runs the program; yields its ports for the primary and for replicas."""
+    """Runs the named proxy and yields its ports for the primary and for the replicas."""
     command, text = PROXIES[name]
     ports = {"5432": backend_port, "5000": free_port(), "5001": free_port()}
     one = re.sub(r"\b(5432|500[01])\b", lambda match: str(ports[match[0]]), blocks(name, cluster)[0])
@@ -344,7 +351,7 @@ def test_haproxy_finds_all_replicas(cluster, backends):
 
 @contextlib.contextmanager
 def postgresql(folder, listen, port):
-    """One server that is reached at all the addresses of `listen`."""
+    """Runs one PostgreSQL server that listens on all addresses in `listen`."""
     data = os.path.join(folder, "data")
     os.chmod(folder, 0o755)
     run("install", "-d", "-o", "postgres", data)
@@ -360,7 +367,8 @@ def postgresql(folder, listen, port):
 
 @contextlib.contextmanager
 def pgbouncer(text, name_server):
-    """Yields a function that gives the address at which PgBouncer reaches PostgreSQL, or None."""
+    """Runs PgBouncer. Yields a function that returns the address at which PgBouncer reaches
+    PostgreSQL, or None."""
     with tempfile.TemporaryDirectory() as folder:
         port = free_port()
         write_files(folder, {"ini": PGBOUNCER, "users": '"postgres" ""\n', "resolv.conf": "nameserver %(dns)s\n"},
@@ -370,7 +378,8 @@ def pgbouncer(text, name_server):
             try:
                 with contextlib.closing(psycopg2.connect(host="127.0.0.1", port=port, user="postgres", dbname="postgres",
                                                          connect_timeout=2)) as connection:
-                    connection.autocommit = True  # PgBouncer closes what was left in a transaction.
+                    # PgBouncer closes a server connection that is left in a transaction.
+                    connection.autocommit = True
                     cursor = connection.cursor()
                     cursor.execute("SELECT host(inet_server_addr())")
                     return cursor.fetchone()[0]
@@ -382,7 +391,8 @@ def pgbouncer(text, name_server):
 
 
 def test_pgbouncer_follows_a_primary_whose_predecessor_still_accepts(cluster):
-    """With dns_max_ttl alone it keeps its connections, and looks no name up while it has one."""
+    """The documented settings are needed. With only dns_max_ttl, PgBouncer keeps its connections
+    and does not resolve the name again while it has one."""
     need_mounts()
     leader = cluster.wait_leader()
     old, new = cluster.network + "221", cluster.network + "222"
@@ -395,7 +405,8 @@ def test_pgbouncer_follows_a_primary_whose_predecessor_still_accepts(cluster):
             pgbouncer(alone, name_server) as keeper:
         wait_for("a look-up in vain", lambda: follower() is None and MASTER + " is NXDOMAIN" in log(), 30)
         set_master(leader, old)
-        wait_for("the first primary", lambda: follower() == old, 10)  # 15 s and more without the settings
+        # Without the documented settings, this takes at least 15 s.
+        wait_for("the first primary", lambda: follower() == old, 10)
         wait_for("the same without them", lambda: keeper() == old, 60)
         set_master(leader, new)
         wait_for("the next primary", lambda: follower() == new, 30)

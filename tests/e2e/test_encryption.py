@@ -1,4 +1,5 @@
-"""Gossip is encrypted while the cluster runs, and its key changed, and no member ever counts as failed for it."""
+"""Tests enabling gossip encryption and rotating the key in a running cluster. No member may be
+marked as failed in the process."""
 import os
 import re
 import subprocess
@@ -17,12 +18,12 @@ def consul(server, *command):
 
 
 def keys(server):
-    """Key in base64 -> "members that have it/members"."""
+    """Returns {key in base64: "members that have the key/all members"}."""
     return dict(re.findall(r"^  (\S+) \[(\d+/\d+)\]$", consul(server, "keyring", "-list").stdout, re.M))
 
 
 def wait_all_alive(cluster):
-    """Until all members, asked each, show all as alive."""
+    """Waits until every member reports all members as alive."""
     members = cluster.servers + cluster.agents
     names = {member.name for member in members}
 
@@ -56,7 +57,7 @@ def test_a_running_cluster_is_encrypted_and_gets_another_key():
         assert "Removing the primary key is not allowed" in consul(agent, "keyring", "-remove=" + new).stderr
         wait_all_alive(cluster)
 
-        # What counts is the ring that was changed, not the configuration.
+        # After a restart, the saved keyring takes precedence over the configured key.
         agent.stop()
         agent.start()
         wait_all_alive(cluster)

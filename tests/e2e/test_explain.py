@@ -1,7 +1,8 @@
-"""Ten reasons for which real Patronis lose a lock or a night's sleep, and what `explain` and the page say of each.
+"""Causes ten kinds of incidents with real Patroni clusters, and checks how `proconsul explain` and
+the web UI describe each.
 
-Hosts are network namespaces. One PostgreSQL cluster has two members and fails over; four others have one each, so that their
-misfortunes need not wait for each other."""
+Each host is a network namespace. One PostgreSQL cluster has two members and fails over. Four more
+have one member each, so that their incidents can run concurrently."""
 import json
 import os
 import pathlib
@@ -77,7 +78,7 @@ def build_site():
 
 
 def explained(site, cause, *subject):
-    """Waits for an event of this cause; returns all its words."""
+    """Waits for an event with this cause. Returns its summary and evidence as one string."""
     def found():
         events = json.loads(site.live()[0].cli("explain", "-format=json", *subject).stdout)["Events"]
         return next((event for event in reversed(events) if event["Cause"] == cause), None)
@@ -134,7 +135,7 @@ def test_a_switchover_and_a_killed_primary_as_the_page_shows_them(site):
         page.sees("was still running", "article[aria-current]")
         page.picture("failover")
         page.screen(390, 844, "dark")
-        page.refresh()  # The address alone leads there.
+        page.refresh()  # The URL alone must restore this view.
         page.sees("The session was last renewed", "article[aria-current]")
         page.picture("phone")
         assert not page.faults()
@@ -156,8 +157,10 @@ def test_a_host_cut_off_an_agent_stopped_a_machine_paused_and_a_server_gone(site
     assert "could not reach it" in explained(site, "server-gone", served.key)
     served.server.start()
     words = explained(site, "host-unreachable", cut.key)
-    assert "The session was last renewed" in words or "had received no renewal" in words  # server-5 may have led.
-    explained(site, "host-unreachable", paused.key)  # Nobody can know better, until it says so itself.
+    # The second text appears if the killed server-5 was the leader.
+    assert "The session was last renewed" in words or "had received no renewal" in words
+    # A paused machine looks unreachable until it resumes and reports the pause.
+    explained(site, "host-unreachable", paused.key)
     paused.signal(signal.SIGCONT)
     assert "reported that it had been paused" in explained(site, "machine-paused", paused.key)
     explained(site, "machine-paused", "node", "db-15")

@@ -1,5 +1,5 @@
-"""A fleet as operators run it (fleet.py) loses one part after the other. Its database is what counts: who is primary, what DNS says
-on every host, and that no acknowledged insert is lost."""
+"""Puts a fleet (fleet.py) through one outage after another. Checks which database is primary, what
+DNS returns on every host, and that no acknowledged insert is lost."""
 import time
 
 import outages
@@ -7,7 +7,8 @@ from fleet import Fleet
 
 
 def expect(fleet, notice, primary):
-    """Nothing was noticed: DNS named the primary and nobody else all the time. On a busy machine an answer may be late."""
+    """Asserts that the primary is unchanged and that DNS never returned anything else. Late
+    responses are tolerated, because the machine may be busy."""
     said = fleet.names.said(notice.since, notice.hosts)
     assert said <= {primary.address, "silent"}, notice
     assert fleet.primaries(30) == [primary], notice

@@ -1,4 +1,5 @@
-"""A server with the data of another cluster is not taken in, and is once its data_dir is empty."""
+"""Tests that a cluster rejects a server with another cluster's data, and accepts it once its
+data_dir is empty."""
 import os
 import shutil
 
@@ -7,7 +8,7 @@ from test_membership import GrowingCluster
 
 
 class Stray(Server):
-    """A server that is started again to join another cluster than its own."""
+    """A server that can be restarted to join a different cluster."""
 
     def __init__(self, cluster, number):
         super().__init__(cluster, number)
@@ -22,7 +23,7 @@ class Stray(Server):
 
 
 def cluster_id(server):
-    """What the server keeps of it; None: nothing yet."""
+    """Returns the cluster id that the server has saved, or None if there is none yet."""
     path = os.path.join(server.data_dir, "raft", "cluster-id")
     if not os.path.exists(path):
         return None
@@ -31,7 +32,7 @@ def cluster_id(server):
 
 
 def wait_id(cluster):
-    """Until all servers keep the same id; returns it."""
+    """Waits until all servers have saved the same cluster id, and returns it."""
     def common():
         ids = {cluster_id(server) for server in cluster.servers}
         return ids.pop() if len(ids) == 1 else None
@@ -59,7 +60,7 @@ def test_a_server_of_a_dead_cluster_joins_another_one_only_with_an_empty_data_di
         assert stray.name not in {one["Name"] for one in ours.servers[0].get_json("/v1/agent/members")}
         assert stray.get_json("/v1/kv/k/ours/?keys&stale") is None
 
-        for server in ours.servers:  # What they know does not end with their processes.
+        for server in ours.servers:  # The cluster id must survive a restart of all servers.
             server.kill()
         for server in ours.servers:
             server.start()

@@ -1,5 +1,7 @@
-"""Members of a pool on real sockets: ours (tests/gossip/gossip_member.c), the fake one of tests/gossip/gossip-tool, whose bytes
-come from no line of ours, and agents of Consul 1.8.7 where there is one."""
+"""Tests gossip interoperability over real sockets.
+
+The members are Proconsul's gossip library (tests/gossip/gossip_member.c), an independent
+implementation (tests/gossip/gossip-tool), and Consul 1.8.7 agents if that binary is available."""
 import os
 import signal
 import subprocess
@@ -13,12 +15,13 @@ from cluster import BINARY, ROOT, Cluster, free_network, wait_for
 
 MEMBER = os.path.join(os.path.dirname(BINARY), "tests", "gossip_member")
 TOOL = os.path.join(ROOT, "tests", "gossip", "gossip-tool")
-CONSUL = os.environ.get("CONSUL_BINARY")  # The real one. Not `consul` on the PATH, which may be ours.
+# Do not fall back to `consul` in the PATH, which may be Proconsul.
+CONSUL = os.environ.get("CONSUL_BINARY")
 KEY = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="
 
 
 class Pool:
-    """Processes with logs, on addresses of their own."""
+    """A set of gossip member processes, each with its own address and log file."""
 
     def __init__(self, folder):
         self.folder, self.processes, self.logs = folder, {}, {}
@@ -38,7 +41,7 @@ class Pool:
                    "--name", name, *options)
 
     def wait(self, name, text, seconds=30):
-        """Until the log of `name` has this text."""
+        """Waits until the log of member `name` contains `text`."""
         def said():
             with open(self.logs[name]) as log:
                 return text in log.read()
@@ -95,7 +98,8 @@ def test_who_has_no_key_is_refused_on_both_sides(pool):
 
 @pytest.mark.parametrize("program", [BINARY] + ([CONSUL] if CONSUL else []), ids=os.path.basename)
 def test_the_command_line_and_foreign_members(program, tmp_path):
-    """Consul's commands, by its own program where there is one, against a server and a client agent of ours."""
+    """Runs the membership commands against a Proconsul server and client agent. Consul's own CLI is
+    tested too if it is available."""
     def consul(agent, *command, status=0):
         done = subprocess.run([program, command[0], "-http-addr", agent.address + ":8500", *command[1:]],
                               capture_output=True, text=True, check=False)
@@ -124,7 +128,8 @@ def test_the_command_line_and_foreign_members(program, tmp_path):
                 with open(log, encoding="utf-8") as said:
                     return "consul:event:deploy" in said.read()
             wait_for("the event there", heard, 60)
-            assert "2/3 nodes reported success" in consul(server, "keyring", "-list", status=1)  # It answers no such question.
+            # The fake member does not respond to keyring queries.
+            assert "2/3 nodes reported success" in consul(server, "keyring", "-list", status=1)
         finally:
             fake.kill()
             fake.wait()
@@ -165,7 +170,8 @@ def test_beside_real_agents(pool):
 
 def test_real_clients_and_our_servers_see_the_same_members(pool):
     def shown(number):
-        """Lines of the real `consul members`, which asks a server or client."""
+        """Returns the output lines of Consul's `consul members` for the agent with this address
+        number."""
         lines = subprocess.run([CONSUL, "members", "-http-addr", "%s%d:8500" % (pool.prefix, number)], capture_output=True,
                                text=True).stdout.splitlines()
         return sorted(" ".join(line.split()) for line in lines)
@@ -213,5 +219,7 @@ def test_a_mixed_pool_agrees_for_ten_minutes_of_kills():
         print(kills, "kills;", sum(one.log().count("EventMemberFailed") for one in programs), "lines tell of a failure")
 
 
-if CONSUL is None:  # Packages do not bring it: then there is no such test, for a skipped one counts as failed.
+# Consul cannot be installed from the distribution's packages. Without it, remove these tests
+# instead of skipping them, because the suite counts a skip as a failure.
+if CONSUL is None:
     del test_beside_real_agents, test_real_clients_and_our_servers_see_the_same_members, test_a_mixed_pool_agrees_for_ten_minutes_of_kills

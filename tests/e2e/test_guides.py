@@ -1,4 +1,5 @@
-"""The code blocks of the pages for newcomers, run as they stand on hosts that are network namespaces."""
+"""Runs the code blocks of the introductory guides as written, on hosts that are network
+namespaces."""
 import contextlib
 import os
 import pathlib
@@ -18,7 +19,7 @@ AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups "
 
 
 def test_getting_started(tmp_path):
-    """Behind a command, a comment says what it prints."""
+    """In the guide, the comment after a command shows text that the command must print."""
     script, promised = re.subn(r"(?m)^(.*?) +# (.*)$", r"\1 2>&1 | tee /dev/stderr | grep -F '\2'", "".join(blocks("tutorial/getting-started.md").values()))
     assert promised >= 8
     subprocess.run(["unshare", "--net", "--pid", "--kill-child", "--mount-proc", "sh", "-exc", "ip link set lo up\n" + script],
@@ -26,7 +27,7 @@ def test_getting_started(tmp_path):
 
 
 def test_every_command_has_its_page_and_an_example():
-    """`RECORD=1` writes the page anew."""
+    """Checks docs/reference/commands.md against the manual. RECORD=1 regenerates the page."""
     manual = subprocess.run([BINARY, "manual"], capture_output=True, text=True, check=True).stdout
     sections = re.findall(r'^\.SS "([a-z -]+?)(?: [^a-z].*| \w+\|.*| )"\n(.*)\n((?:(?!\.S[SH]).*\n)*)', manual, re.M)
     assert len(sections) == manual.count("\n.SS ")
@@ -44,7 +45,7 @@ def test_every_command_has_its_page_and_an_example():
 
 
 class Host(NetworkServer):
-    """What the guide has in /etc, /var and /run lies in one folder."""
+    """A host from the guide. Its paths under /etc, /var and /run are mapped into one directory."""
 
     def __init__(self, owner, number):
         super().__init__(owner, number)

@@ -1,4 +1,5 @@
-"""Clients that ask for gzip: they get what the others get, and cost no more for being slow or gone."""
+"""Tests gzip responses. They must decompress to the plain response, and slow or vanished clients
+must not hold extra resources."""
 import base64
 import concurrent.futures
 import json
@@ -18,8 +19,8 @@ from cluster import HTTP_PORT, Cluster, wait_for
 
 NODES = 2000
 VALUES = 24
-READERS = 8  # what all of them asked for is less than HTTP_STREAM_COPIES_BYTES_MAX
-MEMORY_MIB_MAX = 48  # that may stay of what the answers took: an allocator's, not theirs
+READERS = 8  # few enough that their responses fit into HTTP_STREAM_COPIES_BYTES_MAX
+MEMORY_MIB_MAX = 48  # memory that the allocator may retain after the responses are freed
 
 
 @pytest.fixture(scope="module", name="one")
@@ -56,7 +57,7 @@ def url(server, path):
 
 
 def curl(server, path, *options):
-    """Heads as text, and the decoded body."""
+    """Returns the response headers as lower-case text, and the decoded body."""
     done = subprocess.run(["curl", "-sS", "-i", *options, url(server, path)],
                           stdout=subprocess.PIPE, timeout=60, check=True)
     head, _, body = done.stdout.partition(b"\r\n\r\n")
@@ -64,7 +65,7 @@ def curl(server, path, *options):
 
 
 class Reader:
-    """Asks as Go's client does, and reads when it is told to."""
+    """Sends a request as Go's HTTP client does, but reads the response only on demand."""
 
     def __init__(self, server, path):
         self.socket = socket.socket()
@@ -76,7 +77,7 @@ class Reader:
                              % (path, server.address, HTTP_PORT)).encode())
 
     def read_all(self):
-        """The decoded body of an answer in chunks, and its head."""
+        """Reads a chunked gzip response. Returns the headers and the decompressed body."""
         file = self.socket.makefile("rb")
         head = b""
         while not head.endswith(b"\r\n\r\n"):
@@ -133,7 +134,8 @@ def test_who_does_not_ask_gets_none(one):
         answer = requests.get(url(one, "/v1/kv/text"), headers={"Accept-Encoding": header}, timeout=60)
         assert "Content-Encoding" not in answer.headers
         assert answer.json()[0]["Key"] == "text"
-    with urllib.request.urlopen(url(one, "/v1/kv/text"), timeout=60) as answer:  # As urllib asks.
+    # With urllib's default headers.
+    with urllib.request.urlopen(url(one, "/v1/kv/text"), timeout=60) as answer:
         assert answer.headers["Content-Encoding"] is None
 
 
@@ -199,7 +201,8 @@ def test_slow_readers_leave_others_their_answers_and_get_their_own(one):
         assert reader.socket.recv(1, socket.MSG_PEEK)
     for path in ("/v1/kv/text", "/v1/health/service/db"):
         assert requests.get(url(one, path), timeout=60).status_code == 200
-    # At once: on a busy machine the last ones would be closed for not reading while the first ones do.
+    # Read concurrently. On a busy machine, the server would otherwise time out the last readers
+    # while the first ones are reading.
     with concurrent.futures.ThreadPoolExecutor(READERS) as pool:
         for head, body in pool.map(Reader.read_all, readers):
             assert "content-encoding: gzip" in head

@@ -1,5 +1,5 @@
-"""Servers that are gone, made anew, or restored from a backup: a member is its id, whatever name it has, and the catalog
-names nobody whose checks nobody runs."""
+"""Tests servers that leave, are rebuilt or are restored from a backup. A member is identified by
+its id and not its name, and the catalog must not keep services whose checks no agent runs."""
 import json
 
 from cluster import PATIENT, Cluster, wait_for
@@ -19,13 +19,14 @@ def session(server, **fields):
 
 
 def named(server, service):
-    """The nodes on which DNS and clients would find it."""
+    """Returns the nodes that have a passing instance of the service."""
     return {one["Node"]["Node"] for one in server.get_json("/v1/health/service/%s?passing" % service)}
 
 
 def test_a_server_made_anew_keeps_its_place():
-    """Symptom: half a minute after a server had been made anew, its node left the catalog, with its sessions and locks,
-    because its predecessor had been given up; and a dead predecessor counted as a fourth voter."""
+    """Regression test: half a minute after a server was rebuilt under the same name, the cleanup of
+    its predecessor removed its node, sessions and locks. The dead predecessor also counted as a
+    fourth voter."""
     with GrowingCluster(size=3, extra={"autopilot": {"server_stabilization_time": "1s",
                                                      "cleanup_dead_servers": True}}) as cluster:
         cluster.wait_members()
@@ -40,14 +41,15 @@ def test_a_server_made_anew_keeps_its_place():
         lock = session(anew, Name="app", LockDelay="0s")
         assert anew.put("lock", "held", "?acquire=" + lock)
         register(anew, "db")
-        cluster.wait_voters(cluster.servers)  # By now all that its predecessor left behind is settled.
+        cluster.wait_voters(cluster.servers)  # After this, the predecessor has been cleaned up.
         assert leader.get_json("/v1/kv/lock")[0]["Session"] == lock
         assert named(leader, "db") == {anew.name}
 
 
 def test_the_services_of_a_server_that_left_are_named_no_more():
-    """Symptom: a database had registered through a server that left. Nobody ran its check any more, and DNS named it for
-    ever, beside the new primary. Its session, which lives by its TTL, goes on."""
+    """Regression test: a database had registered through a server that then left. Its check no
+    longer ran, so DNS kept returning it next to the new primary. Its session depends only on a TTL
+    and must survive."""
     with Cluster(size=3, extra=PATIENT) as cluster:
         cluster.wait_members()
         leader = cluster.wait_leader()
@@ -62,8 +64,8 @@ def test_the_services_of_a_server_that_left_are_named_no_more():
 
 
 def test_a_backup_of_the_former_cluster_leaves_the_living_in_place():
-    """Symptom: after a backup had been restored into a cluster that was built anew under the old names, all nodes and
-    services were missing for up to 45 s."""
+    """Regression test: after a backup was restored into a rebuilt cluster with the same node names,
+    all nodes and services were missing for up to 45 s."""
     with Cluster(size=3, extra=PATIENT) as cluster:
         cluster.wait_members()
         register(cluster.servers[0], "old")
@@ -83,5 +85,6 @@ def test_a_backup_of_the_former_cluster_leaves_the_living_in_place():
             return (nodes == {server.name: node_id(server) for server in cluster.servers}
                     and named(cluster.servers[0], "db") == {cluster.servers[1].name}
                     and named(cluster.servers[0], "old") == set())
-        # A server compares by itself once a minute: this is not what it waits for.
+        # The timeout is shorter than the one-minute periodic sync, so that sync cannot be what
+        # passes the test.
         wait_for("everybody in the catalog again", all_are_in_place, 20)

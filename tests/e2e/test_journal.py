@@ -1,4 +1,4 @@
-"""The journal through the API, and the page in a browser. test_explain.py has both with Patroni."""
+"""Tests the journal API and the web UI. test_explain.py tests both with Patroni."""
 import base64
 import concurrent.futures
 import gzip
@@ -143,12 +143,13 @@ def test_all_servers_have_it_and_a_restore_forgets_nothing():
             assert told(server, "key=k") == ["lock-acquired", "lock-lost ttl-expired"] and told(server, "kind=state")
         assert told(leader, "key=later") == ["lock-acquired"]
         follower.kill()
-        os.remove(os.path.join(follower.data_dir, "state", "mark"))  # As after a power cut: the log is applied anew.
+        # Simulate a power loss, after which the log is replayed.
+        os.remove(os.path.join(follower.data_dir, "state", "mark"))
         follower.start()
         wait_for("equal journals", lambda: journal(follower, "stale") == journal(leader), 60)
 
 
-# --- the page ---
+# --- web UI ---
 
 def test_the_page_is_small_and_where_the_configuration_wants_it():
     with Cluster(1, {"disable_journal": True}) as cluster:
@@ -169,7 +170,8 @@ def test_the_page_with_many_nodes_and_keys(one):
         operations += [{"Check": {"Verb": "set", "Check": {"Node": "db-%d" % n, "CheckID": "c%d" % k, "Status": "passing"}}} for k in range(20)]
     for at in range(0, len(operations), 64):
         put(one, "txn", operations[at:at + 64])
-    assert len({entry["ID"] for entry in journal(one, "kind=check")}) == 6000  # in several pieces
+    # Large enough to be sent in several chunks.
+    assert len({entry["ID"] for entry in journal(one, "kind=check")}) == 6000
     hold(one, "many/9999%20%3F%23", Name="<b>bold</b>")
     reader = grant(one, "reader", " ".join('%s_prefix "" { policy = "read" }' % kind for kind in ("key", "node", "session", "service")))
     with Browser(one) as page:

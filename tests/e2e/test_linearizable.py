@@ -1,4 +1,4 @@
-"""The checker itself: what it must accept, and what it must not."""
+"""Tests that the linearizability checker accepts valid histories and rejects invalid ones."""
 import itertools
 import random
 
@@ -48,7 +48,7 @@ def test_histories(name, history, expected):
 
 
 def explained(operations):
-    """The same question, answered by trying everything."""
+    """Decides linearizability by brute force, as a reference for check()."""
     open_ones = [one for one in operations if one.end is None]
     for mask in range(1 << len(open_ones)):
         chosen = [one for one in operations if one.end is not None]

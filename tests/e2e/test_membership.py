@@ -1,5 +1,6 @@
-"""Servers join, leave, die for good and are replaced under a load of registers; leadership is handed over; and two of five servers
-go on by peers.json when three are lost: nothing acknowledged is lost, answers stay linearizable."""
+"""Tests membership changes under load: servers join, leave, die and are replaced, and leadership is
+transferred. Also tests recovery with peers.json after three of five servers are lost. No
+acknowledged write may be lost, and reads must stay linearizable."""
 import json
 import os
 import shutil
@@ -10,7 +11,7 @@ from linearizable import check
 from test_cluster import Writer, acknowledged, check_acknowledged
 from test_network import Client
 
-# Votes after a second of health, not ten.
+# Promote a new server to voter after one healthy second instead of ten.
 EXTRA = {"autopilot": {"server_stabilization_time": "1s"}}
 
 
@@ -19,7 +20,8 @@ class GrowingCluster(Cluster):
         super().__init__(extra={**EXTRA, **(extra or {})}, **options)
 
     def enter(self):
-        """The load's threads run where the test does."""
+        """Does nothing. test_network.Client calls this to enter the clients' namespace, which this
+        cluster does not have."""
 
     def add(self):
         server = Server(self, len(self.servers) + 1)
@@ -28,7 +30,7 @@ class GrowingCluster(Cluster):
         return server
 
     def configuration(self):
-        """What the leader's configuration says: address -> server."""
+        """Returns the Raft configuration as {address: server}."""
         server = self.live()[0]
         return {one["Address"]: one
                 for one in server.get_json("/v1/operator/raft/configuration")["Servers"]}
@@ -55,7 +57,7 @@ def leave(server):
 
 
 def replace(server):
-    """The machine is lost; another one takes its address."""
+    """Replaces the server with an empty one at the same address."""
     server.kill()
     shutil.rmtree(server.data_dir)
     server.start()
@@ -104,7 +106,7 @@ def test_servers_come_and_go_under_load():
         cluster.wait_leader()
         cluster.wait_voters(staying)
 
-        left.start()  # It comes back with what it had.
+        left.start()  # It rejoins with its old data.
         cluster.wait_voters(staying + [left])
         ending.set()
         for writer in writers:
@@ -189,7 +191,9 @@ def test_two_of_five_servers_go_on_by_peers_json():
         for writer in writers:
             writer.join(60)
             assert not writer.is_alive()
-        cluster.wait_equal()  # What only the lost ones had would be lost with them.
+        # Let all servers catch up, because entries that only the lost servers have cannot be
+        # recovered.
+        cluster.wait_equal()
         for server in lost:
             server.kill()
             shutil.rmtree(server.data_dir)
@@ -208,7 +212,8 @@ def test_two_of_five_servers_go_on_by_peers_json():
             assert not os.path.exists(os.path.join(server.data_dir, "raft", "peers.json"))
             check_acknowledged(server, writers)
         left[0].store("after", "1")
-        # The configuration is part of the log now, and others can join again.
+        # The recovered configuration is now in the log. It survives a restart, and other servers
+        # can join again.
         for server in left:
             server.kill()
             server.start()

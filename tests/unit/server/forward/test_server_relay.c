@@ -10,7 +10,7 @@
 
 #include <linux/filter.h>
 
-#include "server/forward/upstream.c" /* for its clock */
+#include "server/forward/upstream.c" /* The tests drive its timers directly. */
 #include "tests/unit/support/relay_fixture.h"
 
 #define HEAD_END " HTTP/1.1\r\nHost: x\r\n"

@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-#include "server/net/mux_conn.c" /* for its clock */
+#include "server/net/mux_conn.c" /* The tests drive its timers directly. */
 #include "server/net/port.h"
 #include "tests/unit/support/stream_fixture.h"
 

@@ -358,10 +358,9 @@ static void members_are_judged_by_what_is_known(void **state)
 {
     static const struct {
         const char *name;
-        struct reconcile_evidence
-            /* gossip status, its duration, reporters, voters, unsynced, grace period,
-             * leave_ends_sessions */
-            known;
+        /* The columns are: gossip status, its duration, reporters, voters, unsynced, grace period
+         * and leave_ends_sessions. */
+        struct reconcile_evidence known;
         struct reconcile_verdict verdict;
     } rows[] = {
 #define ALIVE CATALOG_MEMBER_ALIVE

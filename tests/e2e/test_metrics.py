@@ -1,9 +1,8 @@
-"""/v1/agent/metrics: what monitoring looks for is there, under Consul's names, and true.
+"""Tests that /v1/agent/metrics has the metrics that monitoring expects, with Consul's names and
+correct values.
 
-tests/conformance/metrics.tsv lists what Consul shows. To record it anew (the last column is kept):
-
-    PROCONSUL_BINARY=/path/to/consul python3 tests/e2e/test_metrics.py
-"""
+tests/conformance/metrics.tsv lists Consul's metrics. To record it again (the last column is kept):
+    PROCONSUL_BINARY=/path/to/consul python3 tests/e2e/test_metrics.py"""
 import json
 import os
 import re
@@ -15,12 +14,12 @@ from cluster import DNS_PORT, ROOT, Cluster, wait_for
 
 TABLE = os.path.join(ROOT, "tests", "conformance", "metrics.tsv")
 TELEMETRY = {"telemetry": {"prometheus_retention_time": "10m", "disable_hostname": True}}
-# So that sessions end and snapshots are taken within seconds.
+# These settings make sessions expire and snapshots happen within seconds.
 QUICK = {"session_ttl_min": "1s", "raft_snapshot_threshold": 100, "raft_snapshot_interval": "1s",
          "raft_trailing_logs": 100, **TELEMETRY}
 KINDS = {"Gauges": "gauge", "Counters": "counter", "Samples": "sample"}
 
-# One of each kind; "SELF" is the server's address, "SESSION" a session's id.
+# One request of each kind. "SELF" stands for the server's address, and "SESSION" for a session id.
 REQUESTS = (
     ("PUT", "/v1/kv/a", "x"), ("GET", "/v1/kv/a", None), ("GET", "/v1/kv/a?consistent", None),
     ("PUT", "/v1/kv/a?cas=1", "x"), ("PUT", "/v1/kv/lock?acquire=SESSION", "x"),
@@ -72,7 +71,8 @@ REQUESTS = (
 
 
 def exposed(server):
-    """Name -> type, of what Prometheus reads; each name has its type once."""
+    """Returns {name: type} from the Prometheus endpoint, and checks that no name is declared
+    twice."""
     status, _, page = server.request("GET", "/v1/agent/metrics?format=prometheus")
     assert status == 200
     types = re.findall(r"^# TYPE (\S+) (\S+)$", page.decode(), re.M)
@@ -85,7 +85,8 @@ def gauges(server):
 
 
 def test_what_only_a_leader_knows_ends_with_its_leadership():
-    """It stayed as it was: "not healthy" for ever, when another server had been down meanwhile."""
+    """Regression test: a former leader kept its last autopilot gauges. If another server had been
+    down at that time, it reported "not healthy" forever."""
     with Cluster(size=3, extra=TELEMETRY) as cluster:
         leader = cluster.wait_leader()
         cluster.wait_members()
@@ -98,7 +99,7 @@ def test_what_only_a_leader_knows_ends_with_its_leadership():
         cluster.wait_leader()
         wait_for("the new leader to see it well",
                  lambda: gauges(heir).get("consul.autopilot.healthy") == 1, 60)
-        # The old leader and the server that has never led know the same.
+        # The former leader must have the same gauges as a server that has never led.
         wait_for("equal gauges", lambda: set(gauges(leader)) == set(gauges(down)), 60)
         assert set(gauges(heir)) - set(gauges(leader)) == {
             "consul.autopilot.failure_tolerance", "consul.autopilot.healthy",
@@ -131,12 +132,12 @@ def test_each_sync_of_the_log_counts_once():
             page = server.request("GET", "/v1/agent/metrics?format=prometheus")[2].decode()
             return int(re.search(r"^consul_wal_fsync_count (\d+)$", page, re.M)[1])
         before = syncs()
-        for number in range(100):  # One after the other: each has a sync of its own.
+        for number in range(100):  # The writes are sequential, so each needs its own sync.
             server.store("k", str(number))
         assert 100 <= syncs() - before < 150
 
 
-# --- the table ---
+# --- comparison with metrics.tsv ---
 
 def ask_dns(server, name, kind):
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
@@ -148,7 +149,7 @@ def ask_dns(server, name, kind):
 
 
 def be_busy(server):
-    """Asks for everything once."""
+    """Sends one request of each kind, including DNS queries and a snapshot restore."""
     session = json.loads(server.request("PUT", "/v1/session/create", '{"TTL": "60s"}')[2])["ID"]
     index = server.request("GET", "/v1/kv/wait?recurse")[1].get("X-Consul-Index", "1")
     waiting = threading.Thread(target=server.request,
@@ -164,13 +165,13 @@ def be_busy(server):
 
 
 def common_name(name):
-    """Without the ids of servers, and the names of events."""
+    """Replaces server ids and event names in a metric name with placeholders."""
     name = re.sub(r"[0-9a-f]{8}([-_][0-9a-f]{4}){3}[-_][0-9a-f]{12}", "<id>", name)
     return re.sub(r"(serf.events.).+", r"\1<name>", name)
 
 
 def look(server, seen):
-    """Adds name -> {(kind, labels)} of both formats."""
+    """Adds the server's JSON and Prometheus metrics to `seen`, as name -> {(kind, labels)}."""
     shown = server.get_json("/v1/agent/metrics")
     for part, kind in KINDS.items():
         for metric in shown[part]:
@@ -181,7 +182,8 @@ def look(server, seen):
 
 
 def look_through(cluster, enough):
-    """What is seen of busy servers, the first leader of which dies, until that is `enough`."""
+    """Exercises the servers and collects their metrics until `enough(seen)` is true. In a
+    multi-server cluster, the first leader is killed and restarted along the way."""
     seen = {}
 
     def turn():
@@ -218,7 +220,7 @@ def test_busy_servers_show_consuls_metrics():
 
     def lacking(seen):
         lacks = [name for name, kind, labels in rows if (kind, labels) not in seen.get(name, ())]
-        # Prometheus has the same under names that it can read.
+        # Prometheus must have the same metrics under their flattened names.
         return lacks + [flat(name) for name, kind, _ in rows if "." in name and
                         ({"sample": "summary"}.get(kind, kind), "-") not in seen.get(flat(name), ())]
     seen = {}
@@ -230,7 +232,7 @@ def test_busy_servers_show_consuls_metrics():
 
 
 def record():
-    """Rewrites the table from what PROCONSUL_BINARY shows."""
+    """Rewrites metrics.tsv from the metrics of PROCONSUL_BINARY."""
     with open(TABLE, encoding="utf-8") as file:
         head = [line for line in file if line[0] == "#"]
     whose = {row[0]: row[3] for row in table()}

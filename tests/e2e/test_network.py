@@ -1,8 +1,8 @@
-"""Links cut, one-way and partly, lossy and slow, kills and pauses, under a load of registers and a lock: answers stay linearizable, the lock has
-one holder, and after healing the cluster goes on with equal stores.
+"""Injects network and process faults while clients use registers and a lock.
 
-NETWORK_SECONDS (default 60) is how long the faults last.
-"""
+Links are cut fully, partly or in one direction, or made lossy or slow. Servers are killed or
+paused. Responses must stay linearizable, the lock must never have two holders, and all stores must
+be equal after the faults end. NETWORK_SECONDS (default 60) sets how long the faults last."""
 import base64
 import json
 import os
@@ -16,14 +16,15 @@ from network import NetworkCluster
 from test_cluster import Locker, assert_never_held_twice
 
 SECONDS = int(os.environ.get("NETWORK_SECONDS", "60"))
-EPOCH_SECONDS = 4  # then fresh keys: short histories are checked fast
+# Clients switch to new keys this often, because short histories are fast to check.
+EPOCH_SECONDS = 4
 CLIENTS = 5
 KEYS = 3
 TIMEOUT = 4
 
 
 class Client(threading.Thread):
-    """Reads, writes and compares-and-sets registers through changing servers, and writes down what it was told."""
+    """Sends reads, writes and compare-and-sets to random servers, and records their results."""
 
     def __init__(self, cluster, number, ending):
         super().__init__(daemon=True)
@@ -46,7 +47,7 @@ class Client(threading.Thread):
         return "%d-%d" % (self.number, self.last)
 
     def note(self, key, start, kind, outcome, **fields):
-        """`outcome` is None when there was no answer."""
+        """Records an operation. `outcome` is None if there was no response."""
         end = time.monotonic() if outcome is not None else None
         self.answered += outcome is not None
         self.history.setdefault(key, []).append(
@@ -94,7 +95,7 @@ class Client(threading.Thread):
 
 
 def inject(cluster, counts):
-    """One fault, drawn at random, for a while; then everything is healed."""
+    """Injects one random fault for a few seconds, then repairs it."""
     servers = random.sample(cluster.servers, 3)
     kind = random.choice(("cut", "cut leader", "one way", "partly", "kill", "pause", "pause leader",
                           "lossy", "lossy leader", "slow", "slow leader"))
@@ -140,7 +141,7 @@ class NetworkLocker(Locker):
 
 
 def progress(cluster):
-    """Seconds until a write succeeds through every server."""
+    """Returns the seconds until a write has succeeded through every server."""
     start = time.monotonic()
     for server in cluster.servers:
         wait_for("a write through " + server.name, lambda one=server: attempt(one), 60)
@@ -162,7 +163,7 @@ def test_faulty_links_kills_and_pauses_keep_answers_linearizable():
         for thread in clients + lockers:
             thread.start()
         deadline = time.monotonic() + SECONDS
-        # A busy machine needs longer for as many answers.
+        # On a busy machine, run longer to collect enough responses.
         while time.monotonic() < deadline or (time.monotonic() < deadline + 2 * SECONDS and
                                               sum(client.answered for client in clients) <= 10 * SECONDS):
             inject(cluster, counts)

@@ -1,5 +1,5 @@
-"""What today's clients send and look for although Consul 1.8 did not have it, and what they are told where
-there is nothing (docs/reference/compatibility.md)."""
+"""Tests API features that current clients use but Consul 1.8 lacks, and the errors for unsupported
+features (docs/reference/compatibility.md)."""
 import http.client
 import json
 import socket
@@ -73,7 +73,7 @@ def agent_register(server, **body):
 def test_an_agent_s_service_shows_them_in_every_answer_and_in_dns(server):
     ports = [{"Name": "a", "Port": 1}, {"Name": "b", "Port": 8080, "Default": True}]
     newer = {"SocketPath": "/run/x", "Ports": ports, "Locality": {"Region": "r", "Zone": "z"}}
-    # Member names count without case, and are shown in Consul's spelling.
+    # JSON member names are case-insensitive in requests. Responses use Consul's spelling.
     assert agent_register(server, Name="local", ID="local1", Address="10.0.0.7",
                           socketpath="/run/x", locality={"region": "r", "zone": "z"},
                           ports=[{"name": "a", "port": 1},
@@ -166,7 +166,8 @@ def test_usage_counts_services_instances_and_nodes_and_can_be_waited_for(server)
     was, now = before["Usage"]["dc1"], usage(server, "?global")["Usage"]["dc1"]
     grown = {name: now[name] - was[name] for name in was if isinstance(was[name], int)}
     assert grown == {"Nodes": 2, "Services": 1, "ServiceInstances": 2, "BillableServiceInstances": 2}
-    assert now["ServiceInstances"] == now["BillableServiceInstances"] + 1  # The server itself.
+    # The server's own instance is not billable.
+    assert now["ServiceInstances"] == now["BillableServiceInstances"] + 1
     assert set(now["ConnectServiceInstances"].values()) == {0}
     for node in ("usage-1", "usage-2"):
         assert server.request("PUT", "/v1/catalog/deregister", json.dumps({"Node": node}))[0] == 200
@@ -224,7 +225,7 @@ def test_near_lists_the_nearest_nodes_first_and_those_without_coordinates_last(s
     assert names == wanted
     names = [one["Node"]["Node"] for one in server.get_json("/v1/health/service/near?near=far")]
     assert names == ["far", "close", "here", "unknown"]
-    # A node without a coordinate has no distance to anything: the usual order.
+    # If the ?near node has no coordinate, the default order applies.
     names = [one["Node"]["Node"] for one in server.get_json("/v1/health/service/near?near=unknown")]
     assert names == sorted(names)
     server.request("PUT", "/v1/catalog/deregister", json.dumps({"Node": "far"}))

@@ -1,4 +1,5 @@
-"""What an operator configures and reads: files with faults, logs, watches, statsd, the watchdog, progress."""
+"""Tests operator-facing features: configuration errors, logging, watches, statsd, the watchdog and
+progress output."""
 import http.server
 import json
 import os
@@ -14,7 +15,8 @@ import pytest
 
 from cluster import BINARY, Cluster, Server, wait_for
 
-# The keys and the spellings that packages and roles of these releases of Consul write.
+# Typical configuration files for these Consul releases, in the style that packages and deployment
+# tools write them.
 RELEASES = {
     "1.8": '"server" = true\nui = true\nbootstrap_expect=3\nraft_protocol = 3\nenable_syslog = true\n"acl" = {\n"enabled" = true\n"tokens" = { "master" = "t" }\n}\n'
            'addresses = {\n  http = "0.0.0.0"\n  grpc = "0.0.0.0"\n}\nretry_join = [\n  "a.example",\n]\ndisable_update_check = true\n',

@@ -1,4 +1,4 @@
-"""The Debian packages in a bare Debian, and the unit that they bring."""
+"""Tests the Debian packages in a minimal Debian root, and the systemd unit that they install."""
 import os
 import pathlib
 import re
@@ -9,7 +9,7 @@ import pytest
 
 from cluster import BINARY, ROOT, Cluster, Server, wait_for
 
-BARE = os.path.join(ROOT, "build", "bare")  # made by tests/run.sh
+BARE = os.path.join(ROOT, "build", "bare")  # created by tests/run.sh
 UNIT = pathlib.Path(ROOT, "server", "package", "proconsul.service")
 
 LIFE = r"""

@@ -1,4 +1,5 @@
-"""The main job: Patroni on five servers, a failover that works, and outages that are none."""
+"""Tests the main use case, Patroni on five servers. A failover must work, and the loss of a
+minority of the servers must not cause one."""
 import logging
 import time
 
@@ -14,7 +15,7 @@ def test_patroni_fails_over_and_survives_the_loss_of_servers():
     with Cluster() as cluster:
         raft_leader = cluster.wait_leader()
         cluster.wait_members()
-        # Patroni's nodes stand on three servers; the Raft leader is another one.
+        # The Patroni nodes use three servers, none of which is the Raft leader.
         hosts = [server for server in cluster.servers if server is not raft_leader][:3]
         group = Group(cluster, hosts)
         failed = True
@@ -30,7 +31,7 @@ def test_patroni_takes_the_shortest_ttl_when_its_own_is_refused(caplog):
     with Cluster(size=1) as cluster:
         server = cluster.wait_leader()
         cluster.wait_members()
-        # Half of a ttl of 15 s is asked for, less than the 10 s of session_ttl_min.
+        # Patroni requests half of its 15 s ttl, which is below the session_ttl_min of 10 s.
         dcs = get_dcs({"consul": {"host": "%s:%d" % (server.address, HTTP_PORT)}, "scope": SCOPE, "namespace": "/service/",
                        "name": "pg1", "ttl": 15, "loop_wait": 5, "retry_timeout": 10, "patronictl": True})
         with caplog.at_level(logging.WARNING):
@@ -39,7 +40,7 @@ def test_patroni_takes_the_shortest_ttl_when_its_own_is_refused(caplog):
             assert "Changing Session TTL from 7.5 to 10.0" in caplog.text
             dcs.refresh_session()
         assert [session["TTL"] for session in server.get_json("/v1/session/list")] == ["10.0s"]
-        # Whoever asks elsewhere sees what Consul shows.
+        # As in Consul, the Config object does not contain SessionTTLMin.
         assert "SessionTTLMin" not in server.get_json("/v1/agent/self")["Config"]
 
 
@@ -54,7 +55,7 @@ def drill(cluster, group, hosts):
     inserter.wait_progress(120)
     report = {}
 
-    # 1. The primary's host dies: a replica is promoted, DNS follows, inserts go on.
+    # 1. The primary's host dies. A replica is promoted, DNS follows, and inserts resume.
     start = time.monotonic()
     old = primary
     old.kill()
@@ -68,7 +69,7 @@ def drill(cluster, group, hosts):
     old.start()
     group.wait_replicas(2, 180)
 
-    # 2. The Raft leader dies: nothing of this is Patroni's business.
+    # 2. The Raft leader dies. Patroni must be unaffected.
     timeline = primary.timeline()
     victim = move_leader_away(cluster, hosts)
     start = time.monotonic()
@@ -77,14 +78,14 @@ def drill(cluster, group, hosts):
     report["new Raft leader known after"] = time.monotonic() - start
     watch_steady(group, inserter, primary, timeline, 15)
 
-    # 3. Two of five are down: everything works.
+    # 3. Two of five servers are down. Everything still works.
     second = next(server for server in cluster.live() if server not in hosts)
     second.kill()
     cluster.wait_leader()
     hosts[0].store("still", "works")
     watch_steady(group, inserter, primary, timeline, 10)
 
-    # 4. Three are down: no quorum, the primary demotes itself.
+    # 4. Three servers are down. Without a quorum, the primary demotes itself.
     replica_host = next(node.server for node in group.nodes if node is not primary)
     before = primary.server.get_json("/v1/kv/service/%s/?recurse&stale" % SCOPE)
     replica_host.kill()
@@ -92,7 +93,7 @@ def drill(cluster, group, hosts):
     wait_for("the primary's demotion", lambda: not group.primaries(), 120)
     report["demoted without quorum after"] = time.monotonic() - start
 
-    # 5. They return: it recovers, nothing is lost.
+    # 5. The servers return. Patroni recovers, and no data is lost.
     start = time.monotonic()
     for server in (victim, second, replica_host):
         server.start()
@@ -117,7 +118,7 @@ def drill(cluster, group, hosts):
 
 
 def move_leader_away(cluster, hosts):
-    """Should leadership have moved to a server of Patroni's nodes: hands it to another one. Returns who leads."""
+    """Returns a Raft leader that no Patroni node uses, transferring leadership if necessary."""
     other = next(server for server in cluster.servers if server not in hosts)
     path = "/v1/operator/raft/transfer-leader?id=" + other.get_json("/v1/agent/self")["Config"]["NodeID"]
 
@@ -131,10 +132,12 @@ def move_leader_away(cluster, hosts):
 
 
 def watch_steady(group, inserter, primary, timeline, seconds):
-    """For so long nothing happens: one primary, the same timeline, inserts acknowledged all the time."""
+    """Asserts for `seconds` that the primary and its timeline stay the same and that inserts keep
+    succeeding."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
-        # Patience with a busy machine is none with a primary that is no more: another timeline would tell.
+        # The long timeout allows for a busy machine. It cannot hide a failover, which would change
+        # the timeline.
         assert group.primaries(30) == [primary]
         inserter.wait_progress(60)
         time.sleep(0.5)

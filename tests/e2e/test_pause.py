@@ -1,4 +1,5 @@
-"""Servers that are stopped (SIGSTOP) for a while: no stale answer, no session ended for it."""
+"""Tests servers that are paused with SIGSTOP. A pause must not cause stale reads or end
+sessions."""
 import base64
 import itertools
 import json
@@ -11,7 +12,7 @@ from cluster import HTTP_PORT, PATIENT, ROOT, Cluster, Server, wait_for
 
 
 def ask_while_stopped(server, request):
-    """Sends a request that waits in the stopped server's socket; returns the connection."""
+    """Sends a request that stays queued in the paused server's socket. Returns the connection."""
     connection = socket.create_connection((server.address, HTTP_PORT), timeout=60)
     connection.sendall(("%s HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
                         % request).encode())
@@ -75,7 +76,7 @@ def test_a_renewal_that_waits_in_a_stopped_server_saves_its_session():
 
 
 def test_sessions_that_are_renewed_elsewhere_outlive_a_stopped_leader():
-    # A renewal waits until there is another leader.
+    # Let a renewal wait until a new leader is elected.
     with Cluster(size=3, extra={"performance": {"raft_multiplier": 1,
                                                 "rpc_hold_timeout": "25s"}}) as cluster:
         leader = cluster.wait_leader()
@@ -95,7 +96,8 @@ def test_sessions_that_are_renewed_elsewhere_outlive_a_stopped_leader():
 
 
 def test_a_busy_leader_goes_on_without_any_two_followers():
-    """It hurries only to the two that answer first. Whichever these are, the others must take their place, and miss nothing."""
+    """The leader replicates eagerly only to the two fastest followers. If any two followers are
+    paused, the others must take over without missing an entry."""
     with Cluster(5, PATIENT) as cluster:
         leader = cluster.wait_leader()
         clients = [os.path.join(ROOT, "build", "release", "tests", "bench_clients"), leader.address, str(HTTP_PORT), "16", "200", "put", "100", "1"]

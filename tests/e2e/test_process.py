@@ -1,5 +1,5 @@
-"""The process and what started it: streams that were closed, signals that were ignored or blocked, and
-a second server by mistake."""
+"""Tests how the process copes with its environment: closed standard streams, ignored or blocked
+signals, and a second server that is started by mistake."""
 import json
 import os
 import signal
@@ -35,22 +35,23 @@ done
 
 
 class Streamless(Server):
-    """Its parent closed the three standard streams."""
+    """A server that starts with stdin, stdout and stderr closed."""
 
     def command(self, path):
         return ["sh", "-c", 'exec "$@" <&- >&- 2>&-', "sh"] + super().command(path)
 
 
 class Deaf(Server):
-    """Its parent ignored the end of children and blocked the signals that it is stopped with."""
+    """A server that starts with SIGCHLD ignored, and SIGTERM and SIGHUP blocked."""
 
     def command(self, path):
         return [sys.executable, "-c", DEAF] + super().command(path)
 
 
 def test_an_address_by_template_is_of_the_default_route_and_no_link_s_own():
-    """Symptom: {{ GetPrivateIP }} was that of the interface that had come first, a bridge of containers, and
-    {{ GetPublicIP }} one of a link (169.254.0.0/16). Consul 1.8.7 takes 10.0.0.5, and none."""
+    """Regression test: {{ GetPrivateIP }} chose the first interface, a container bridge, and {{
+    GetPublicIP }} chose a link-local address (169.254.0.0/16). In this setup, Consul 1.8.7 picks
+    10.0.0.5 and finds no public address."""
     done = subprocess.run(["unshare", "-n", "sh", "-c", INTERFACES, BINARY], stdin=subprocess.DEVNULL,
                           capture_output=True, text=True, timeout=60, check=False)
     assert "invalid ip address: 10.0.0.5x" in done.stderr, done.stderr
@@ -58,8 +59,8 @@ def test_an_address_by_template_is_of_the_default_route_and_no_link_s_own():
 
 
 def test_closed_streams_are_not_taken_for_files():
-    """Symptom: standard error closed, the log's lines went into data_dir/.lock, which was opened under
-    its number."""
+    """Regression test: with stderr closed, data_dir/.lock was opened as descriptor 2 and received
+    the log output."""
     with Cluster(size=1, server_class=Streamless) as cluster:
         server = cluster.servers[0]
         assert server.put("key", "value")
@@ -70,7 +71,8 @@ def test_closed_streams_are_not_taken_for_files():
 
 
 def test_signals_that_the_parent_ignored_or_blocked_work():
-    """Symptom: with SIGCHLD ignored each script check was critical, however it ended."""
+    """Regression test: with SIGCHLD ignored, every script check was critical regardless of its exit
+    status."""
     with Cluster(size=1, extra={"enable_script_checks": True}, server_class=Deaf) as cluster:
         server = cluster.servers[0]
         check = {"Name": "script", "Args": ["true"], "Interval": "1s", "Status": "warning"}
@@ -83,8 +85,8 @@ def test_signals_that_the_parent_ignored_or_blocked_work():
 
 
 def test_a_second_server_leaves_the_first_ones_files_alone():
-    """Symptom: one that was refused because data_dir is in use removed the pid file of the one that
-    uses it."""
+    """Regression test: a server that failed to start because data_dir was in use removed the
+    running server's pid file."""
     with Cluster(size=1) as cluster:
         server = cluster.servers[0]
         pid_file = os.path.join(cluster.dir, "pid")
@@ -104,9 +106,11 @@ def test_a_second_server_leaves_the_first_ones_files_alone():
 
 
 def test_a_signal_right_behind_a_request_to_leave_does_not_cut_it_short():
-    """As service managers do it: ExecStop= asks the server to leave, and as soon as that has its answer
-    SIGTERM follows. Symptom: it was taken for the second signal, at which the process ends at once:
-    the others went on counting with this server."""
+    """Service managers run ExecStop= to make the server leave, and send SIGTERM as soon as that
+    returns.
+
+    Regression test: the server treated that SIGTERM as a second signal and exited immediately, so
+    it stayed in the Raft configuration."""
     with Cluster(size=3, extra=PATIENT) as cluster:
         leader = cluster.wait_leader()
         cluster.wait_members()
@@ -117,12 +121,13 @@ def test_a_signal_right_behind_a_request_to_leave_does_not_cut_it_short():
         servers = leader.get_json("/v1/operator/raft/configuration")["Servers"]
         assert server.name not in {peer["Node"] for peer in servers}
         members = leader.get_json("/v1/agent/members")
-        assert {member["Name"]: member["Status"] for member in members}[server.name] == 3  # Left.
+        # 3 means "left"
+        assert {member["Name"]: member["Status"] for member in members}[server.name] == 3
 
 
 def test_a_disk_that_does_not_answer_does_not_keep_the_process():
-    """A worker that hangs, here in opening a file whose name a pipe without a reader has. Symptom: at
-    the end of an orderly stop the process waited for it for ever."""
+    """Regression test: a graceful shutdown waited forever for a blocked worker thread. The test
+    blocks a worker by making it open a FIFO that has no reader."""
     with Cluster(size=1) as cluster:
         server = cluster.servers[0]
         service = json.dumps({"Name": "service"})

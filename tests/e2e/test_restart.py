@@ -1,4 +1,5 @@
-"""A process that is replaced is not missed: the service manager holds its sockets, and who asks meanwhile waits."""
+"""Tests restarts of an agent with socket activation. The service manager holds the sockets, so
+clients wait during a restart instead of being refused."""
 import http.client
 import json
 import socket
@@ -15,7 +16,7 @@ RESTARTS = 20
 
 
 class Asker(threading.Thread):
-    """Asks without a pause, and writes down what it had to wait and every failure."""
+    """Sends requests continuously, and records the longest response time and every failure."""
 
     def __init__(self, agent, ask):
         super().__init__(daemon=True)
@@ -41,13 +42,14 @@ class Asker(threading.Thread):
 
 
 def ask_agent(agent):
-    """What the agent answers itself."""
+    """Sends a request that the agent handles locally."""
     status, _, body = agent.request("GET", "/v1/agent/services", timeout=20)
     assert (status, "db" in json.loads(body)) == (200, True)
 
 
 def ask_server(agent):
-    """What it hands on: reads and writes, on one connection. When the agent ends that it says so in an answer."""
+    """Sends reads and writes, which the agent forwards, on one connection. A stopping agent must
+    announce the close in a response."""
     connection = http.client.HTTPConnection(agent.address, HTTP_PORT, timeout=20)
     for method in ("PUT", "GET") * 5:
         connection.request(method, "/v1/kv/asked", "x" if method == "PUT" else None)
@@ -70,7 +72,7 @@ def ask_dns(agent):
 
 @pytest.fixture(name="agent")
 def client_agent():
-    """With a service whose check a client updates, and sockets that a service manager holds."""
+    """A socket-activated client agent with one service that has a passing TTL check."""
     with Cluster(size=1) as cluster:
         cluster.wait_members()
         agent = cluster.start_agent()
@@ -86,7 +88,8 @@ def client_agent():
 
 
 def restart(agent, askers, end):
-    """Ends and starts the agent again and again, each time until all have had many answers."""
+    """Repeatedly stops the agent with `end` and restarts it, waiting each time until every client
+    has had several responses. Returns the clients' failures."""
     for asker in askers:
         asker.start()
     for _ in range(RESTARTS):
@@ -106,10 +109,12 @@ def test_nobody_notices_that_an_agent_is_upgraded(agent):
 
 
 def test_nobody_is_refused_when_an_agent_is_killed(agent):
-    """Requests that it had taken are lost with it; all others wait."""
+    """Requests that the agent had already accepted may be lost. All others must wait for the
+    restart."""
     askers = [Asker(agent, ask) for ask in (ask_agent, ask_server)]
     failures = restart(agent, askers, agent.kill)
-    ends = ("RemoteDisconnected", "ConnectionReset", "BrokenPipe")  # of a connection that was there
+    # Errors on an established connection.
+    ends = ("RemoteDisconnected", "ConnectionReset", "BrokenPipe")
     lost = [failure for failure in failures if any(end in failure for end in ends)]
     assert failures == lost and len(lost) <= 2 * RESTARTS
     ask_dns(agent)

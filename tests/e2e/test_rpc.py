@@ -1,4 +1,5 @@
-"""Consul's agents at the server port: every recorded call, and what recordings cannot show."""
+"""Tests the RPC that Consul's agents use on the server port. Replays every recorded call, and
+covers behavior that recordings cannot show."""
 import json
 import re
 import socket
@@ -14,9 +15,9 @@ MASTER = "aaaaaaaa-0000-0000-0000-000000000001"
 ACLS = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": MASTER}}}
 UUID = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 CLIENT = {"Node": "client1", "ID": "a2af8849-d774-490d-47a4-a3732265a1b2", "Address": "127.0.0.3"}
-# These tell of the moment or of the server, and are compared by their type.
+# These fields depend on the time or the server, so only their types are compared.
 MOMENTARY = {"Index", "KnownLeader", "Hash", "$time", "LastIndex", "LastTerm"}
-# What is answered otherwise on purpose: method -> the error, or the reply.
+# Methods for which Proconsul deliberately differs from Consul: pattern -> expected error or reply.
 OTHERWISE = {
     r"PreparedQuery\.Apply|Intention\.(Apply|Get)|ConfigEntry\..*|FederationState\..*|Catalog\.ServiceList|ACL\.(List|Get|Apply)": "not supported by Proconsul",
     r"PreparedQuery\.(Execute|Explain|Get)": "Query not found",
@@ -40,7 +41,8 @@ def walk(value):
 
 
 def state_for(request, reply):
-    """The recordings are excerpts, so each call gets a state of its own: what its reply shows, and what it refers to."""
+    """Returns the snapshot records that one recorded call needs. The recordings are excerpts, so
+    the state is reconstructed from the call's reply and from the objects that it refers to."""
     nodes, parts, others, owner = {}, {}, [], None
     for record in walk([reply] if "MinQueryIndex" in request else []):
         owner = record["Node"]["Node"] if isinstance(record.get("Node"), dict) else record.get("Node", owner)
@@ -78,7 +80,8 @@ def state_for(request, reply):
 
 
 def is_zero(value):
-    """Go takes a member that is missing for zero. An empty list or map is more than that."""
+    """Returns whether `value` is equivalent to a missing member, which Go decodes as the zero
+    value. An empty list or map is not."""
     return value in (None, 0, "") or (isinstance(value, dict) and bool(value) and all(map(is_zero, value.values())))
 
 
@@ -95,14 +98,14 @@ def differences(theirs, ours, path, loose, ids):
     elif ids is not None and all(re.fullmatch(UUID, str(one)) for one in (theirs, ours)):
         same = ids.setdefault(theirs, ours) == ours
     else:
-        # Agents show these two kinds of nothing alike, and compare neither.
+        # In these fields, agents treat nil and empty alike.
         alike = (path.count(".") == 1 or path.endswith((".Sessions[].Checks", ".ServiceTaggedAddresses")) or ".ServiceNodes[].Service" in path or ".Results" in path)
         same = theirs == ours or (ours is None and is_zero(theirs)) or (alike and not theirs and not ours)
     return [] if same else ["%s: %.150r, not %.150r" % (path, ours, theirs)]
 
 
 def replay(server, call, staged, ids):
-    """Returns what differs."""
+    """Replays one recorded call and returns a list of differences."""
     method, request = call["method"], call["request"]["body"]
     error, expected = call["reply"]["header"]["Error"], call["reply"]["body"]
     for pattern, answer in OTHERWISE.items():
@@ -111,7 +114,7 @@ def replay(server, call, staged, ids):
     if request.get("Connect") or request.get("Name") == "_rexec":
         error, expected = "" if "Connect" in request else "Remote execution", dict.fromkeys(expected.keys() & {"Nodes", "ServiceNodes"})
     if re.fullmatch(r"ACL\.\w+Delete", method):
-        expected = ""  # Agents do not look at the name.
+        expected = ""  # Agents ignore the name in the reply.
     of_server = re.match(r"Status|Operator|Coordinate\.ListDatacenters", method)
     if of_server:
         expected = json.loads(json.dumps(expected).replace("127.0.0.2", server.address).replace("server1", server.name))
@@ -130,7 +133,8 @@ def replay(server, call, staged, ids):
         return [] if error and re.split(r"(?<=decoder:)|(?<=evaluator:)|\(reset", error)[0] in str(refusal) else ["refused: %s" % refusal]
     if error:
         return ["not refused: " + error]
-    if isinstance(reply, dict) and not of_server:  # Our server puts itself back into the catalog.
+    # Ignore the test server, which registers itself again after a restore.
+    if isinstance(reply, dict) and not of_server:
         reply = {name: [one for one in value if server.name not in str(one)] if isinstance(value, list) else value for name, value in reply.items()}
     exact = staged and not of_server and method != "Session.Apply"
     return differences(expected, reply, "", MOMENTARY | (set() if exact else {"CreateIndex", "ModifyIndex", "Coord"}), None if exact else {} if staged else ids)
@@ -150,11 +154,11 @@ def test_recorded_calls(server, name):
 
 def test_recorded_calls_with_acls(server):
     calls = vector("rpc-vectors/acl")["calls"]
-    del calls[0]["reply"]["body"]["Token"]["Type"]  # of the API before 1.4
+    del calls[0]["reply"]["body"]["Token"]["Type"]  # belongs to the ACL API before Consul 1.4
     with Cluster(1, ACLS) as cluster:
         wait_for("the token", lambda: cluster.servers[0].get_json("/v1/acl/token/self"), 60)
         replay_all(cluster.servers[0], calls[:-3], False)
-    replay_all(server, calls[-3:], True)  # There the agent alone had ACLs.
+    replay_all(server, calls[-3:], True)  # In these recordings, only the agent had ACLs enabled.
 
 
 def test_recorded_calls_without_a_leader():
@@ -192,7 +196,8 @@ def test_values_and_snapshots_beyond_a_window(server):
         assert not differences(entries, caller("KVS.List", Key="big/")["Entries"], "", (), None)
     with pytest.raises(Refused, match="too large"):
         call("KVS.Apply", Op="set", DirEnt={"Key": "a", "Value": "v" * 900000})
-    assert snapshot(server, {"hex": ""}, first=b"\7") == (None, b"")  # auto_encrypt
+    # First byte 7 is auto_encrypt, which is not supported.
+    assert snapshot(server, {"hex": ""}, first=b"\7") == (None, b"")
 
 
 @pytest.mark.parametrize("lists", ({}, {"Tags": [], "Meta": {}, "TaggedAddresses": {}}, {"Tags": [""], "Meta": {"Value": "", "Timeout": "1s"}}))
@@ -261,7 +266,7 @@ def test_an_agent_keeps_patronis_lock_for_a_minute_while_servers_die():
         servers, connection, end = list(cluster.servers), [], time.monotonic() + 60
 
         def call(method, **body):
-            """As an agent does: after an error it goes on to the next server."""
+            """Makes a call as an agent does, moving to the next server after an error."""
             def once():
                 try:
                     connection[:] = connection or [Caller(servers[0])]

@@ -1,4 +1,5 @@
-"""Services as the deployment defines them: several poolers of one replica, judged by one HTTP check each, found by SRV."""
+"""Tests a typical deployment: several connection poolers for one replica, each with an HTTP check,
+found through SRV records."""
 import http.server
 import json
 import os
@@ -12,7 +13,7 @@ PORTS = (6432, 6433, 6434)
 
 
 class Role(http.server.BaseHTTPRequestHandler):
-    """Patroni's REST API as far as a health check sees it: 200 in the role, 503 out of it."""
+    """Imitates Patroni's /replica endpoint, which returns 200 on a replica and 503 otherwise."""
     status = 200
 
     def do_GET(self):
@@ -35,7 +36,7 @@ def dig(server, *arguments):
     answer = subprocess.run(["dig", "+short", "+time=5", "+tries=3", "@" + server.address,
                              "-p", str(DNS_PORT)] + list(arguments),
                             capture_output=True, text=True, check=False)
-    if answer.returncode != 0:  # No answer is not an empty one.
+    if answer.returncode != 0:  # Do not mistake a timeout for an empty response.
         raise OSError("dig: %s" % answer.stdout)
     return sorted(answer.stdout.split("\n")[:-1])
 
@@ -64,7 +65,8 @@ def test_poolers_of_a_replica_are_found_by_srv_while_their_check_passes():
         Role.status = 200
         wait_for("all poolers again", lambda: srv(server) == expected(server), 60)
 
-        # A service of a client survives a restart; one that left the configuration goes on reload.
+        # A service registered through the API survives a restart. A service removed from the
+        # configuration disappears on reload.
         assert server.request("PUT", "/v1/agent/service/register", json.dumps(
             {"name": "kept", "port": 1234}))[0] == 200
         wait_for("the registered service", lambda: dig(server, "SRV", "kept.service.consul"), 60)

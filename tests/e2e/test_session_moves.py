@@ -1,5 +1,5 @@
-"""Sessions and their locks when servers die: what a session does not depend on does not end it, and a new leader keeps what it was
-promised."""
+"""Tests sessions and locks when servers fail. A session must survive failures that it does not
+depend on, and a new leader must honor existing lock-delays and TTLs."""
 import json
 import time
 
@@ -25,7 +25,7 @@ def renew(server, session):
 
 
 def acquire(server, key, session):
-    """True or false; None: no answer just now."""
+    """Tries to acquire a lock. Returns True or False, or None if the request failed."""
     status, _, body = server.request("PUT", "/v1/kv/%s?acquire=%s" % (key, session), b"x")
     return json.loads(body) if status == 200 else None
 
@@ -36,7 +36,7 @@ def unreachable(server, node):
 
 
 def test_a_session_with_an_empty_check_list_lives_on_when_its_server_loses_the_network():
-    """hashicorp/consul#20424."""
+    """Covers the problem reported in hashicorp/consul#20424."""
     with Cluster(size=3, extra=PATIENT) as cluster:
         leader = cluster.wait_leader()
         cluster.wait_members()
@@ -72,7 +72,8 @@ def test_a_new_leader_keeps_lock_delays_and_gives_sessions_their_ttl_anew():
         waiter = create(any_one, Checks=[])
         mortal = create(any_one, TTL="%ds" % TTL_S, Checks=[])
         wait_for("the lock of the first", lambda: acquire(any_one, "lock", holder) is True, 60)
-        leader = cluster.wait_leader()  # Who has it by now: on a busy machine it moves.
+        # Look up the leader only now; a busy machine may have changed it.
+        leader = cluster.wait_leader()
         other = [server for server in cluster.servers if server is not leader][0]
         destroyed = time.monotonic()
         status, _, body = other.request("PUT", "/v1/session/destroy/" + holder)

@@ -1,11 +1,12 @@
-"""The log stays short, and who has fallen behind it, or lost its state, comes back by a snapshot."""
+"""Tests that snapshots keep the Raft log short, and that they restore a server that has fallen
+behind or lost its state."""
 import os
 import shutil
 import time
 
 from cluster import Cluster, wait_for
 
-# Snapshots every few hundred entries, so that a test sees many.
+# Take a snapshot every few hundred entries, so that each test sees many.
 EXTRA = {"raft_snapshot_threshold": 300, "raft_snapshot_interval": "200ms",
          "raft_trailing_logs": 100}
 
@@ -32,7 +33,8 @@ def test_a_server_that_fell_behind_the_log_gets_a_snapshot():
         cluster.wait_leader()
         cluster.wait_equal()
         assert "snapshot installed" in victim.log()
-        # It goes on as any other: takes part in a quorum, survives restarts with what it has.
+        # The server must then work like any other: it takes part in a quorum and survives a
+        # restart.
         other = next(server for server in cluster.servers if server not in (leader, victim))
         other.kill()
         write(cluster.wait_leader(), 2100, 50)
@@ -68,7 +70,7 @@ def test_kills_while_snapshots_are_taken_and_installed_lose_nothing():
             write(cluster.wait_leader(), number, 400)
             number += 400
             victim.start()
-            time.sleep(0.15)  # amid fetching or installing
+            time.sleep(0.15)  # Aim to kill it while it fetches or installs the snapshot.
             victim.kill()
             victim.start()
             cluster.wait_leader()

@@ -1,9 +1,8 @@
-"""Mixed load for long, with clients that misbehave at random and servers that are killed and come
-back: memory and descriptors stay flat, and nothing that was acknowledged is lost.
+"""Soak test with a mixed load, misbehaving clients, and servers that are killed and restarted.
+Memory and descriptor use must stay flat, and no acknowledged write may be lost.
 
-SOAK_SECONDS (default 60) is how long it lasts. The figures are printed (pytest -s), and written to
-SOAK_REPORT as JSON if that is set.
-"""
+SOAK_SECONDS (default 60) sets the duration. The figures are printed (pytest -s), and written to the
+file SOAK_REPORT as JSON if that variable is set."""
 import base64
 import http.client
 import json
@@ -23,12 +22,12 @@ WRITERS, SLOTS = 4, 100
 MEMORY_GROWTH_MAX = 0.25
 MEMORY_SLACK_KIB = 8 * 1024
 DESCRIPTORS_SLACK = 20
-LONG_KEYS, LONG_VALUE_BYTES = 2000, 2000  # a listing that is sent in pieces
+LONG_KEYS, LONG_VALUE_BYTES = 2000, 2000  # large enough that a listing is sent in chunks
 
 
 class Worker(threading.Thread):
-    """Does one kind of thing again and again until the end; what servers that die make of it is
-    no failure."""
+    """Calls once() in a loop until the test ends. Errors are only counted, because killed servers
+    cause them."""
 
     def __init__(self, cluster, ending):
         super().__init__(daemon=True)
@@ -51,7 +50,7 @@ class Worker(threading.Thread):
 
 
 class Writer(Worker):
-    """The only one that writes to its slots, numbers ascending; knows what was acknowledged."""
+    """Writes increasing numbers to its own keys, and records the acknowledged writes."""
 
     def __init__(self, cluster, ending, number):
         super().__init__(cluster, ending)
@@ -67,7 +66,7 @@ class Writer(Worker):
             self.acknowledged[slot] = self.last
 
     def lost(self, server):
-        """Slots that do not show what was acknowledged, or something newer."""
+        """Returns the keys whose value is older than the last acknowledged write."""
         lost = []
         for slot, number in self.acknowledged.items():
             entries = wait_for("an answer", lambda path="/v1/kv/%s?consistent" % self.key(slot): [
@@ -79,7 +78,7 @@ class Writer(Worker):
 
 
 class Reader(Worker):
-    """Reads of all kinds, sessions, locks, services, waits."""
+    """Mixes reads, blocking queries, listings, locks, service registrations and transactions."""
 
     def once(self):
         server = self.server()
@@ -107,7 +106,7 @@ class Reader(Worker):
                                     '{"TTL":"10s","LockDelay":"0s","Behavior":"delete"}')
         session = json.loads(body)["ID"]
         server.put("lock/%d" % random.randrange(5), "x", "?acquire=" + session)
-        if random.random() < 0.9:  # The others run out.
+        if random.random() < 0.9:  # The remaining sessions expire by TTL.
             server.request("PUT", "/v1/session/destroy/" + session)
 
     def service(self, server, key):
@@ -125,7 +124,7 @@ class Reader(Worker):
 
 
 class Stranger(Worker):
-    """A client that does what clients should not."""
+    """A misbehaving client."""
 
     def open(self):
         client = socket.create_connection((self.server().address, HTTP_PORT), 5)
@@ -155,7 +154,7 @@ class Stranger(Worker):
         time.sleep(random.uniform(0, 0.5))
 
     def deaf(self, client):
-        """Asks for a long listing and does not read it."""
+        """Requests a long listing and does not read it."""
         client.sendall(b"GET /v1/kv/long/?recurse HTTP/1.1\r\nHost: x\r\n\r\n" * 3)
         time.sleep(random.uniform(0, 8))
 
@@ -196,7 +195,8 @@ class Stranger(Worker):
 
 
 def memory_kib(server):
-    """What the process itself holds; pages of the store's file come and go."""
+    """Returns the anonymous resident memory. File-backed pages of the store are excluded because
+    they fluctuate."""
     with open("/proc/%d/status" % server.process.pid, encoding="ascii") as file:
         return next(int(line.split()[1]) for line in file if line.startswith("RssAnon:"))
 
@@ -211,7 +211,8 @@ def fill_long(server):
 
 
 def wear_down(cluster, watched, seconds):
-    """Kills and restarts the others in turn; gives the watched one's memory, a sample a second."""
+    """Kills and restarts the other servers in rotation. Returns the watched server's memory,
+    sampled once per second, and the number of kills."""
     samples, kills = [], 0
     others = [server for server in cluster.servers if server is not watched]
     ending = time.monotonic() + seconds

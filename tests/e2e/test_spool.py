@@ -1,5 +1,5 @@
-"""Snapshots on their way to and from clients lie in files without names: they cost no memory, and nothing is left of
-them, whatever clients, disk and server do."""
+"""Tests the unlinked temporary files that hold snapshot archives during a transfer. A transfer must
+use little memory, and must leave nothing behind if the client, the disk or the server fails."""
 import base64
 import http.client
 import os
@@ -13,13 +13,15 @@ from cluster import HTTP_PORT, Cluster, wait_for
 from test_disk import SmallDisk
 
 VALUE_BYTES = 500 * 1024
-READER_BYTES = 64 * 1024  # of the kernel's, for each reader
-GROWTH_MIB_MAX = 8  # an allocator's; each archive here is eight times as large, and there are up to four
+READER_BYTES = 64 * 1024  # socket receive buffer of each reader
+# Allowance for the allocator. Each archive is about eight times this size, and up to four exist at
+# once.
+GROWTH_MIB_MAX = 8
 PIECE_BYTES = 1 << 20
 
 
 def fill(server, mib, first=0):
-    """State that does not compress."""
+    """Writes about `mib` MiB of incompressible values."""
     for number in range(first, first + mib * 2):
         assert server.put("k/%d" % number, os.urandom(VALUE_BYTES), timeout=60) is True
 
@@ -30,13 +32,14 @@ def state_of(server):
 
 
 def spooled(server):
-    """Descriptors of files without a name in data_dir, and what is there of names."""
+    """Returns the server's temporary archive files: named ones in data_dir, and unlinked ones that
+    it still has open."""
     found = [name for name in os.listdir(server.data_dir) if name.startswith("archive-")]
     folder = "/proc/%d/fd" % server.process.pid
     for name in os.listdir(folder):
         try:
             target = os.readlink(os.path.join(folder, name))
-        except OSError:  # Closed meanwhile.
+        except OSError:  # The descriptor was closed meanwhile.
             continue
         if target.startswith(server.data_dir) and target.endswith(" (deleted)"):
             found.append(target)
@@ -55,7 +58,7 @@ class Connection:
 
 
 class Reader(Connection):
-    """Asks for a snapshot, and takes the beginning."""
+    """Requests a snapshot but only peeks at the start of the response."""
 
     def __init__(self, server):
         super().__init__(server)
@@ -69,7 +72,7 @@ class Reader(Connection):
 
 
 class Sender(Connection):
-    """Says how long its snapshot is, and sends what it is told to."""
+    """Starts a restore request of the given size. The test sends the body with send()."""
 
     def __init__(self, server, size):
         super().__init__(server)
@@ -85,7 +88,7 @@ class Sender(Connection):
 
 
 class Peak:
-    """The most memory that the server had meanwhile, of what is its own, beyond what it had before."""
+    """Measures the peak growth of the server's anonymous memory during a `with` block."""
 
     def __init__(self, server):
         self.server = server
@@ -114,8 +117,9 @@ class Peak:
 
 
 def test_snapshots_on_their_way_cost_no_memory():
-    """Four readers that stop, a whole save, two senders that stop, a whole snapshot that is found to be bad at its
-    end: of 60 MiB each. A restore's own memory is that of the log, and of one large transaction: it is not looked at."""
+    """Measures memory with 60 MiB archives: four stalled downloads, a complete one, two stalled
+    uploads, and an upload that is damaged at its end. A successful restore is not measured, because
+    the Raft log and one large transaction dominate its memory."""
     with Cluster(size=1) as cluster:
         server = cluster.wait_leader()
         fill(server, 60)
@@ -156,7 +160,7 @@ def test_who_vanishes_amid_a_snapshot_leaves_nothing():
         server = cluster.wait_leader()
         fill(server, 8)
         data = server.request("GET", "/v1/snapshot", timeout=60)[2]
-        for _ in range(8):  # More than there are places.
+        for _ in range(8):  # More rounds than transfer slots, to detect a leaked slot.
             reader = Reader(server)
             wait_for("its beginning", reader.begun, 60)
             wait_for("its file", lambda: spooled(server), 60)
@@ -166,7 +170,7 @@ def test_who_vanishes_amid_a_snapshot_leaves_nothing():
             reader.close()
             sender.close()
             wait_for("their end", lambda: not spooled(server), 60)
-        # Who goes while its snapshot is made, too.
+        # Also disconnect while the snapshot is still being created.
         for _ in range(8):
             reader = Reader(server)
             wait_for("its making", lambda: spooled(server), 60)
@@ -176,7 +180,8 @@ def test_who_vanishes_amid_a_snapshot_leaves_nothing():
 
 
 def being_made(server):
-    """A reader whose snapshot has a name yet. That is soon over: a busy machine may let us look too late."""
+    """Returns a Reader whose snapshot is still being written to a named file. Retries, because that
+    phase is short and a busy machine may miss it."""
     for _ in range(100):
         reader = Reader(server)
         while not reader.begun_by_now():
@@ -211,16 +216,17 @@ def test_a_server_that_is_killed_amid_snapshots_keeps_nothing_of_them():
 
 @pytest.fixture(name="one")
 def one_stopped():
-    """A server that the test starts, on a disk that it makes."""
+    """A one-server cluster that is not started yet, so that the test can mount its disk first."""
     cluster = Cluster(size=1)
     try:
         yield cluster
     finally:
-        cluster.close(True)  # Whether the test failed is not known here; pytest shows it only then.
+        cluster.close(True)  # Always print the logs; pytest shows them only if the test failed.
 
 
 def chunked(server, data):
-    """A body of unknown length; the answer may come, and the connection end, before all of it is sent."""
+    """Uploads a snapshot with chunked encoding and returns (status, body). The server may respond
+    and close the connection before the upload ends."""
     sender = Connection(server)
     sender.socket.sendall(b"PUT /v1/snapshot HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
     try:
@@ -247,16 +253,19 @@ def test_a_full_disk_refuses_snapshots_says_why_and_is_as_it_was(one):
         status, _, data = server.request("GET", "/v1/snapshot", timeout=60)
         assert status == 200
         wait_for("its end", lambda: not spooled(server), 60)
-        # Less a few blocks of the log's and the server's own. The kernel frees a file's after its descriptor is gone.
+        # Allow a few blocks for the server's log and other files. Poll, because the kernel frees a
+        # file's blocks some time after it is closed.
         wait_for("its space to be free", lambda: os.statvfs(server.data_dir).f_bavail >= idle - 64, 60)
         hint = ("no space left for the snapshot: free disk space in %s (" % server.data_dir).encode()
-        for left_mib in (12, 30):  # For a part of the state, and for the state but not all of its archive.
+        # 12 MiB holds only part of the state. 30 MiB holds the state but not also its archive.
+        for left_mib in (12, 30):
             disk.fill(left_mib << 10)
             free = os.statvfs(server.data_dir).f_bavail
             status, _, text = server.request("GET", "/v1/snapshot", timeout=60)
             assert status == 500 and text.startswith(hint), text
             wait_for("its end", lambda: not spooled(server), 60)
-            # Of what is free a snapshot that comes in takes a quarter: the log, too, needs some.
+            # An upload may use only a quarter of the free space, because the Raft log needs space
+            # too.
             sender = Sender(server, len(data))
             sender.send(data[:PIECE_BYTES])
             status, text = sender.answer()

@@ -1,4 +1,5 @@
-"""The installed units under a real systemd, which runs as process 1 of its own namespaces on a disposable overlay of this system."""
+"""Tests the installed units under a real systemd. It runs as process 1 in its own namespaces, on a
+disposable overlay of this system."""
 import json
 import os
 import pathlib
@@ -23,7 +24,8 @@ trap 'find "$group" -depth -type d -delete' EXIT
 sh -ec 'echo $$ >"$0/cgroup.procs"; exec "$@"' "$group" unshare --cgroup --ipc --mount --net --pid --uts --kill-child "$@"
 """
 
-# Boots systemd with none of this system's units. $0 is the scratch directory, whose "files" are added to the root.
+# Boots systemd without any of this system's units. $0 is the scratch directory. Its "files"
+# subdirectory is copied into the new root.
 BOOT = r"""
 cd "$0"
 mount -t tmpfs tmpfs layers
@@ -216,7 +218,7 @@ ORDINARY_CHECKS = {
     "temporary": "mktemp",
     "python": "/usr/bin/python3 -c 'import ssl'",
 }
-# Name of the block in the guide -> a check that needs it.
+# Name of an override block in the guide -> a check that passes only with that override.
 RESTRICTED_CHECKS = {
     "allow-tmp": "test -e /tmp/.s.PGSQL.6432",
     "allow-home": "cat /home/readable",
@@ -224,7 +226,7 @@ RESTRICTED_CHECKS = {
     "allow-jit": "/usr/bin/python3 -c 'import mmap; mmap.mmap(-1, 4096, prot=7)'",
     "allow-devices": "test -c /dev/disk0",
     "allow-ping": "/usr/bin/python3 -c 'import socket; socket.socket(socket.AF_INET, socket.SOCK_RAW, 1)'",
-    # What sudo does: a set-user-ID program that switches to another user.
+    # Like sudo, this is a set-user-ID program that switches to another user.
     "allow-sudo": "/usr/local/bin/as-root --reuid nobody --regid nogroup --clear-groups true",
 }
 

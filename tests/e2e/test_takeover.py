@@ -1,4 +1,5 @@
-"""Consul's archives, and the way of docs/how-to/migration.md: with a fake server, and with real ones where CONSUL_BINARY names the program."""
+"""Tests restoring Consul's snapshot archives, and the procedure in docs/how-to/migration.md. The
+migration runs against a fake Consul server, and against real ones if CONSUL_BINARY is set."""
 import collections
 import http.server
 import json
@@ -22,7 +23,8 @@ LEFT_OUT = {"queries": "prepared queries", "mesh": "intentions", "acl": "auth me
 
 
 def recorded(name):
-    """path -> what Consul answered when it saved the archive, or else when it had restored it."""
+    """Returns {path: Consul's response}, recorded before the archive was saved or, failing that,
+    after it was restored."""
     data = vector("snapshot-vectors/" + name)
     return {answer["path"]: answer for answer in data.get("before_save") or data["after_restore"]}
 
@@ -46,7 +48,9 @@ def restore(server, data, query=""):
 def essence(value, without):
     if isinstance(value, dict):
         return {name: inner[:19] if name.endswith("Time") else essence(inner, without) for name, inner in value.items() if name not in without}
-    if isinstance(value, list):  # A server puts its own node back, tokens of before 1.4 are left out, and one has expired.
+    # Ignore the server's own node, which it registers again, and also legacy (pre-1.4) and expiring
+    # tokens.
+    if isinstance(value, list):
         return sorted((essence(one, without) for one in value if not re.search("server-1|'Legacy': True|ExpirationTime", str(one))), key=lambda one: json.dumps(one, sort_keys=True))
     return value
 
@@ -126,7 +130,7 @@ def test_an_agent_takes_over_what_consuls_has_kept():
 
 
 def step(name, on, more=""):
-    """Runs a block of the page on a host."""
+    """Runs the named code block of the migration guide against the server `on`."""
     script = re.sub(r"(?m)^(pro)?consul", lambda word: BINARY if word[1] else CONSUL, blocks("how-to/migration.md")[name]).replace("10.0.0.", on.cluster.network)
     done = subprocess.run(["sh", "-ec", script.strip() + more], cwd=on.cluster.dir, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=180, check=False,
                           env={**os.environ, "CONSUL_HTTP_ADDR": "%s:%d" % (on.address, HTTP_PORT), "CONSUL_HTTP_TOKEN": on.cluster.token or ""})
@@ -146,11 +150,12 @@ class NewServer(Server):
 
 
 class FakeConsul(http.server.BaseHTTPRequestHandler):
-    """The HTTP port of a server; tests/gossip/gossip-tool is its gossip."""
+    """Imitates the HTTP API of a Consul server. tests/gossip/gossip-tool provides its gossip."""
 
     def do_GET(self):
         fake, path = self.server, self.path.partition("?")[0]
-        key = {"Key": "a", "Flags": 0, "LockIndex": 0, "ModifyIndex": 8 if fake.left else 7}  # A write comes in the last moment.
+        # Simulate a write just before the server leaves.
+        key = {"Key": "a", "Flags": 0, "LockIndex": 0, "ModifyIndex": 8 if fake.left else 7}
         answers = {"/v1/agent/self": {"Config": {"NodeName": "old"}, "Stats": {"consul": {"leader": "true"}}, "DebugConfig": {"LeaveDrainTime": "60s"}},
                    "/v1/kv/": [{**key, "Value": fake.value}], "/v1/catalog/services": {}}
         fails = fake.left and self.path not in ("/v1/snapshot?stale", "/v1/agent/self")
@@ -189,7 +194,8 @@ def test_agents_are_sent_away_until_migrate_has_switched():
 
 
 class Writer(threading.Thread):
-    """Counts up a key through an agent, each time from what it has read."""
+    """Increments a counter through an agent with check-and-set, and records failures and lost
+    updates."""
 
     def __init__(self, agent):
         super().__init__(daemon=True)
@@ -236,7 +242,7 @@ def take_over(cluster, group, holder):
     assert step("switch", new[0]).returncode == 0
     old[0].process.wait(60)
     cluster.servers[:] = new
-    for server in new:  # Each leaves once, and comes back.
+    for server in new:  # Make each server leave and rejoin once.
         server.cli("leave")
         server.process.wait(60)
         server.process = None
@@ -253,7 +259,7 @@ def take_over(cluster, group, holder):
     group.wait_dns(heir, 60)
     inserter.wait_progress(60)
     held = locks()
-    for binary in (BINARY, CONSUL):  # No Consul is left; then back.
+    for binary in (BINARY, CONSUL):  # Switch the agents to Proconsul, then back to Consul.
         cluster.binary = binary
         for agent in (agent for agent in agents if agent.alive()):
             agent.kill()

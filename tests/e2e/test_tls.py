@@ -1,4 +1,4 @@
-"""HTTPS, and who gets in at the server port."""
+"""Tests HTTPS, and access control on the server port."""
 import http.client
 import json
 import os
@@ -16,11 +16,11 @@ from cluster import BINARY, PATIENT, SERVER_PORT, Cluster, Server, blocks, wait_
 KEY = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="
 STRICT = {"verify_incoming": True, "verify_outgoing": True, "verify_server_hostname": True}
 HTTPS = {"ports": {"https": 8501}}
-FRAME_TYPES = (1, 2, *range(16, 32))  # hello, refusal, and all of server/replica/message.h
+FRAME_TYPES = (1, 2, *range(16, 32))  # hello, refusal, and all types in server/replica/message.h
 
 
 class Authority:
-    """Made by the commands of docs/how-to/security.md."""
+    """A CA and certificates, created with the commands in docs/how-to/security.md."""
 
     def __init__(self, folder):
         self.folder, self.ca = folder, str(folder / "consul-agent-ca.pem")
@@ -34,7 +34,8 @@ class Authority:
         return {"ca_file": self.ca, "cert_file": name + ".pem", "key_file": name + "-key.pem"}
 
     def context(self, files=None):
-        """Believes this authority, and shows these files."""
+        """Returns a client TLS context that trusts this CA and presents the certificate in
+        `files`."""
         context = ssl.create_default_context(cafile=self.ca)
         context.check_hostname = False
         context.verify_flags |= ssl.VERIFY_X509_STRICT
@@ -138,7 +139,7 @@ def test_only_the_named_suites_are_spoken(ours):
         assert b'unsupported cipher "AES128"' in cluster.servers[0].reload()[1]
 
 
-# --- strangers at the server port ---
+# --- untrusted clients on the server port ---
 
 def crc32c(data):
     crc = 0xffffffff
@@ -155,7 +156,8 @@ def frame(kind, payload):
 
 
 def as_server(node_id, kind=None):
-    """A hello in the name of that server, and a frame."""
+    """Returns a hello that claims to be the server `node_id`, optionally followed by a frame of
+    type `kind`."""
     texts = b"".join(struct.pack("<I", len(text)) + text for text in (b"stranger", b"dc1", b"127.0.0.99"))
     hello = frame(1, struct.pack("<H", 1) + uuid.UUID(node_id).bytes + texts + struct.pack("<HH", 8301, 8300) + bytes(16))
     return b"P" + hello + (frame(kind, bytes(32)) if kind else b"")
@@ -167,7 +169,8 @@ def as_agent(line):
 
 
 def knock(server, context, said, first=b"\x03", until=b""):
-    """What the server says within the protocol; nothing if it ends the connection."""
+    """Sends `said` to the server port, over TLS if `context` is given. Returns the response, which
+    is empty if the server closes the connection."""
     client, heard = socket.create_connection((server.address, SERVER_PORT), 30), b""
     try:
         if context:
@@ -195,7 +198,7 @@ def test_a_stranger_gets_no_frame_through(strict, ours, theirs):
         assert knock(leader, context, as_agent(b"PUT /v1/kv/stranger")) == b""
     assert leader.get_json("/v1/kv/stranger") is None
     assert "Non-TLS connection attempted" in leader.log()
-    # The same bytes are understood from those who may.
+    # As a control, the same messages succeed with valid certificates.
     assert leader.name.encode() in knock(leader, ours.context(ours.files("server")), as_server(str(uuid.uuid4())))
     assert b"200 OK" in knock(leader, agents[0], as_agent(b"PUT /v1/kv/agent"), until=b"\r\n\r\n")
     assert b"404 Not" in knock(leader, agents[0], as_agent(b"PUT /v1/agent/leave"), until=b"\r\n\r\n")

@@ -1,4 +1,5 @@
-"""Clients that ask for a lot and read a few bytes a second: closed, and what they cost is given back."""
+"""Tests clients that request large responses and read only a few bytes per second. The server must
+disconnect them and release their memory."""
 import base64
 import json
 import os
@@ -6,9 +7,9 @@ import socket
 
 from cluster import HTTP_PORT, Cluster, wait_for
 
-READER_BYTES = 64 * 1024  # of the kernel's, for each reader
-SAVES_MAX = 4  # HTTP_SAVES_MAX
-MEMORY_MIB_MAX = 48  # that may stay of what the answers took: an allocator's, not theirs
+READER_BYTES = 64 * 1024  # socket receive buffer of each reader
+SAVES_MAX = 4  # must match HTTP_SAVES_MAX
+MEMORY_MIB_MAX = 48  # memory that the allocator may retain after the responses are freed
 
 
 def sockets(server):
@@ -17,13 +18,13 @@ def sockets(server):
     for name in os.listdir(folder):
         try:
             count += os.readlink(os.path.join(folder, name)).startswith("socket:")
-        except OSError:  # Closed meanwhile.
+        except OSError:  # The descriptor was closed meanwhile.
             pass
     return count
 
 
 def fill(server):
-    """Each listing and the archive are far more than the kernel takes for a client."""
+    """Writes enough data that each listing and the archive far exceed the socket buffers."""
     for number in range(40):
         assert server.put("large/%d" % number, os.urandom(500 * 1024)) is True
     output = "o" * 4000
@@ -47,7 +48,8 @@ class Trickler:
         self.socket.sendall(("GET %s HTTP/1.1\r\nHost: x\r\n\r\n" % target).encode())
 
     def read(self):
-        """What the server sent before it closed may be there for long."""
+        """Reads one byte. Buffered data can remain long after the server has closed, so this cannot
+        detect the close."""
         try:
             self.socket.settimeout(0.01)
             self.socket.recv(1)
@@ -63,7 +65,7 @@ def test_who_reads_a_few_bytes_a_second_is_closed_and_its_memory_given_back():
         before = server.memory_mib()
         idle = sockets(server)
         clients = [Trickler(server, "/v1/snapshot") for _ in range(SAVES_MAX)]
-        # All are made, and hold their places: one more is told to come again.
+        # Once these archives occupy all slots, another request must be told to retry.
         wait_for("the archives", lambda: all(
             client.socket.recv(1, socket.MSG_PEEK) for client in clients), 60)
         clients.append(Trickler(server, "/v1/kv/large/?recurse"))
@@ -72,7 +74,7 @@ def test_who_reads_a_few_bytes_a_second_is_closed_and_its_memory_given_back():
         assert status == 503 and int(headers["Retry-After"]) > 0, text
         assert text == b"4 snapshots are being saved, try again later"
         assert sockets(server) >= idle + len(clients)
-        assert server.put("small", b"1") is True  # Others are served.
+        assert server.put("small", b"1") is True  # Other clients are still served.
 
         def closed():
             for client in clients:

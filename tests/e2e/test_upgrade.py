@@ -1,4 +1,5 @@
-"""This version and the last release in one cluster: the ways of docs/reference/changes.md."""
+"""Tests the upgrade and downgrade paths in docs/reference/changes.md, with this version and the
+last release in one cluster."""
 import json
 import os
 import pathlib
@@ -8,7 +9,7 @@ import pytest
 
 from cluster import BINARY, ROOT, Cluster, wait_for
 
-LAST_RELEASE = pathlib.Path(ROOT, "tests", "last-release").read_text().strip()  # its commit
+LAST_RELEASE = pathlib.Path(ROOT, "tests", "last-release").read_text().strip()  # a commit id
 
 
 @pytest.fixture(name="former", scope="module")

@@ -1,4 +1,5 @@
-"""Who is alive is a verdict of the servers: three of them and two client agents, each on a host of its own, whose links are cut."""
+"""Tests failure detection, in which the servers decide together whether a member is alive. Three
+servers and two client agents run in separate network namespaces, and their links are cut."""
 import json
 import os
 import shutil
@@ -12,7 +13,7 @@ import network
 from cluster import wait_for
 
 GRACE = 10
-SLACK = 2  # of a busy machine
+SLACK = 2  # seconds of tolerance for a busy machine
 
 
 class NetworkAgent(clusters.Agent):
@@ -46,7 +47,8 @@ class Fleet(network.NetworkCluster):
             wait_for("%s to pass" % agent.name, lambda agent=agent: self.health(agent) == "passing", 60)
 
     def health(self, agent):
-        """serfHealth as the servers have it; None: they do not know the node."""
+        """Returns the status of the agent's serfHealth check, or None if no server knows the
+        node."""
         for server in self.servers:
             checks = server.get_json("/v1/health/node/%s?stale" % agent.name)
             for check in checks or []:
@@ -55,7 +57,8 @@ class Fleet(network.NetworkCluster):
         return None
 
     def passing(self, service):
-        """The nodes whose instances DNS names."""
+        """Returns the nodes with a passing instance of the service, which are the ones that DNS
+        returns."""
         answer = self.servers[0].get_json("/v1/health/service/%s?passing&stale" % service)
         return {one["Node"]["Node"] for one in answer or []}
 
@@ -68,7 +71,8 @@ class Fleet(network.NetworkCluster):
         return bool(self.servers[0].get_json("/v1/session/info/" + session))
 
     def cut_off(self, agent):
-        """Packets vanish, and nobody is told: the link stays up, but leads nowhere."""
+        """Silently drops the host's packets, and returns the current time. The link stays up but is
+        detached from the bridge."""
         network.run("ip", "-n", self.hub, "link", "set", self.link(agent), "nomaster")
         return time.monotonic()
 
@@ -84,7 +88,8 @@ def fleet():
 
 
 def wait_health(fleet, agent, status, seconds):
-    """Returns when it came."""
+    """Waits until the agent's serfHealth has this status, and returns the time at which it was
+    seen."""
     wait_for("%s to be %s" % (agent.name, status), lambda: fleet.health(agent) == status, seconds)
     return time.monotonic()
 
@@ -144,7 +149,8 @@ def test_an_agent_that_leaves_keeps_the_sessions_that_live_by_their_ttl(fleet):
 
 
 def test_a_returning_node_is_not_named_before_its_agent_has_said_what_is_true(fleet):
-    """While its host was cut off the database there ceased to be the primary."""
+    """The database stops being the primary while its host is cut off. After the host returns, its
+    outdated passing check must never be served."""
     agent = fleet.agents[1]
     with network.inside(agent.namespace):
         database = socket.create_server(("127.0.0.1", 0))
@@ -167,7 +173,8 @@ def test_a_returning_node_is_not_named_before_its_agent_has_said_what_is_true(fl
 
 
 def test_servers_that_know_nobody_leave_the_nodes_where_they_are(fleet):
-    """All servers are replaced: the new leader has yet to hear of the client agents."""
+    """All servers restart without their saved gossip state, so the new leader does not know the
+    client agents yet."""
     for server in fleet.servers:
         server.kill()
         shutil.rmtree(os.path.join(server.data_dir, "serf"))
@@ -183,7 +190,7 @@ def test_servers_that_know_nobody_leave_the_nodes_where_they_are(fleet):
 
 
 def test_the_leader_finds_members_at_the_addresses_of_their_nodes(fleet):
-    """As after a restore into new servers, of which the agents have not heard."""
+    """Simulates a restore into new servers, which the agents do not know about."""
     agent = fleet.stranger
     agent.start()
     try:

@@ -1,4 +1,4 @@
-"""Consul's RPC and archives, by the tools of tests/wire."""
+"""Helpers for Consul's RPC protocol and snapshot archives, built on the tools in tests/wire."""
 import importlib.machinery
 import json
 import pathlib
@@ -24,7 +24,7 @@ def vector(name):
 
 
 def archive(records, index=1000):
-    """Of (type, value) pairs."""
+    """Builds a snapshot archive in Consul's format from (type, value) pairs."""
     return snapshots.write_archive({"Index": index}, {"header": {"LastIndex": index}, "records": [{"type": kind, "value": value} for kind, value in records]})
 
 

@@ -1,3 +1,4 @@
+# Builds the proconsul program, its module libraries and, optionally, the tests.
 cmake_minimum_required(VERSION 3.25)
 project(proconsul VERSION 0.3.0 LANGUAGES C)
 
@@ -12,7 +13,7 @@ endif()
 set(PROCONSUL_SANITIZE "" CACHE STRING "Sanitizers, e.g. address,undefined or thread")
 option(PROCONSUL_FUZZ "Build the fuzz targets (clang)" OFF)
 option(PROCONSUL_TESTS "Build the tests" ON)
-option(PROCONSUL_COVERAGE "Count which lines run (gcov); see tests/coverage" OFF)
+option(PROCONSUL_COVERAGE "Measure line coverage with gcov; see tests/coverage" OFF)
 # Off by default, because a newer compiler or library must not break a user's build with a new
 # warning. tests/build.sh turns it on for every development and test build.
 option(PROCONSUL_WERROR "Treat compiler warnings as errors" OFF)
@@ -152,9 +153,10 @@ set_source_files_properties(server/v1/ui.c PROPERTIES OBJECT_DEPENDS "${UI_FILES
 
 add_executable(proconsul server/main.c)
 target_link_libraries(proconsul PRIVATE cli)
-# Resolved at the start, its table of functions is read-only, and no later call searches all libraries.
+# Resolve all symbols at startup. This makes the GOT read-only and avoids lookups at run time.
 target_link_options(proconsul PRIVATE -Wl,-z,relro,-z,now)
-# The modules of the hot paths are optimized as one in the program. The tests link their plain code: that is quicker.
+# Use link-time optimization for the modules on the hot paths, but only in the program. The tests
+# link the regular object code, because that builds faster.
 if(CMAKE_BUILD_TYPE STREQUAL "Release" AND CMAKE_C_COMPILER_ID STREQUAL "GNU")
   foreach(module raft kv_util kv kv_catalog kv_acl session state dns_wire dns_resolver dns_transport)
     target_compile_options(${module} PRIVATE -flto -ffat-lto-objects)

@@ -4,7 +4,7 @@
 # caller's. The manual, ares_send(3), speaks of "raw binary buffers with fully formatted DNS
 # messages" and mentions no change. A program that matches responses by its own id drops them all.
 #
-# Seen: of 5 queries with the id 0x1234 and the cookie "original", none arrived with that id or that
+# Observed: of 5 queries with the id 0x1234 and the cookie "original", none arrived with that id or that
 # cookie, and no response had that id.
 #
 # Run it on Debian 13.
@@ -14,7 +14,7 @@ folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 trap 'exit 1' INT TERM
 
-# The packages are unpacked, not installed.
+# Download the packages and unpack them without installing them.
 version=1.34.9-1~deb13u1
 (cd "$folder" && apt-get download -qq "libcares2=$version" "libc-ares-dev=$version") \
     >"$folder/apt.log" 2>&1 || { cat "$folder/apt.log"; exit 1; }

@@ -1,7 +1,9 @@
 #!/bin/sh
-# Consul 1.8.7 (Debian 11's package): ?stale is documented to work without a leader. But a server that has only ever
-# led, and has never followed, refuses such reads as soon as it takes no more writes: here, while it leaves.
-# It has all the data, and gives it out as a snapshot at the same moment. Seen:
+# Consul 1.8.7 (Debian 11's package): ?stale reads are documented to work without a leader. However,
+# a server that has always been the leader rejects them as soon as it stops accepting writes, for
+# example while it leaves. It still has all the data, and serves a stale snapshot at the same time.
+#
+# Observed:
 #   stale read: 500 No cluster leader
 #   stale snapshot: 200
 set -eu

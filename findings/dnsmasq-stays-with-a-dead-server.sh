@@ -1,10 +1,11 @@
 #!/bin/sh
-# dnsmasq 2.90 with two upstream servers goes on asking the one that answered last after that one has
-# died, as long as each question comes from a new port, which is how dig and most libraries repeat
-# themselves. The manual says that it "tries to favour servers that are known to be up".
+# With two upstream servers, dnsmasq 2.90 keeps querying the one that responded last, even after
+# that server has died. This happens as long as each query comes from a new port, which is how dig
+# and most libraries retry. The manual says that dnsmasq "tries to favour servers that are known to
+# be up".
 #
-# Seen: no answer in 30 s, though the other server answers whoever asks it.
-# With --strict-order it turns to the other server within seconds, with --all-servers at once.
+# Observed: no response for 30 s, although the other server responds to direct queries. dnsmasq
+# switches to the other server within seconds with --strict-order, and at once with --all-servers.
 set -eu
 
 folder=$(mktemp -d)
@@ -16,7 +17,7 @@ finish() {
 trap finish EXIT
 trap 'exit 1' INT TERM
 
-# The packages and what they need that is not installed here, unpacked and not installed.
+# Download the packages and their missing dependencies, and unpack them without installing them.
 mkdir -p "$folder/debs/partial"
 apt-get install -qq --yes --download-only --reinstall --allow-downgrades --no-install-recommends \
     -o Debug::NoLocking=true -o Dir::Cache::archives="$folder/debs" \
@@ -25,7 +26,7 @@ for package in "$folder"/debs/*.deb; do dpkg-deb -x "$package" "$folder"; done
 LD_LIBRARY_PATH=$(echo "$folder"/lib/*-linux-gnu* "$folder"/usr/lib/*-linux-gnu* | tr ' ' :)
 export LD_LIBRARY_PATH
 
-# start ADDRESS OPTION...: a dnsmasq that knows only what the options say; its process id is in $pid.
+# start ADDRESS OPTION...: starts a dnsmasq with only these options, and sets $pid.
 start() {
     listen=$1
     shift
@@ -35,13 +36,13 @@ start() {
     pids="$pids $pid"
 }
 
-# ask ADDRESS: one question from a port of its own; prints the answer, if there is one in a second.
+# ask ADDRESS: sends one query from a new port, and prints the answer if it comes within a second.
 ask() {
     "$folder/usr/bin/dig" +short +time=1 +tries=1 -p 5377 "@$1" db.example | grep '^192' || true
 }
 
-# seconds_without_answer OPTION...: how long (30 s at most) nobody gets an answer from a dnsmasq with
-# two servers of which the one that it has settled on dies.
+# seconds_without_answer OPTION...: starts a dnsmasq with two upstream servers and kills the one
+# that it prefers. Sets $seconds to the time until queries succeed again, at most 30.
 seconds_without_answer() {
     start 127.0.77.1 --host-record=db.example,192.0.2.1
     first=$pid
@@ -52,7 +53,7 @@ seconds_without_answer() {
     case $answer in
     192.0.2.1) dead=$first living=127.0.77.2 ;;
     192.0.2.2) dead=$second living=127.0.77.1 ;;
-    *) echo "no answer while both servers live" >&2; exit 1 ;;
+    *) echo "no response although both servers are running" >&2; exit 1 ;;
     esac
     kill -9 "$dead"
     died=$(date +%s)

@@ -1,13 +1,13 @@
 #!/bin/sh
-# libpq 15.20 with target_session_attrs=read-write does not find the primary behind a name that has the
-# addresses of a standby and of the primary, if the standby's comes first. The manual says that "all the
-# hosts and addresses will be tried in order, until one succeeds" (Specifying Multiple Hosts). Only hosts
-# are: a server that accepts the connection and is read-only ends the search among its name's addresses.
+# With target_session_attrs=read-write, libpq 15.20 does not find the primary if a host name
+# resolves first to a standby and then to the primary. The manual says that "all the hosts and
+# addresses will be tried in order, until one succeeds" (Specifying Multiple Hosts). In fact, once a
+# read-only server accepts the connection, libpq skips the remaining addresses of that name.
 #
-# Seen: "session is read-only" for the name with both addresses, though the second one is the primary's;
-# the primary, if the same two addresses are given as two hosts.
+# Observed: the name with both addresses fails with "session is read-only". If the same addresses
+# are given as two hosts, libpq connects to the primary.
 set -eu
-[ "$(id -u)" -eq 0 ] || { echo "run it as root: it gives psql a hosts file of its own" >&2; exit 1; }
+[ "$(id -u)" -eq 0 ] || { echo "run this script as root: it mounts a private /etc/hosts for psql" >&2; exit 1; }
 
 folder=$(mktemp -d)
 pids=
@@ -19,7 +19,7 @@ finish() {
 trap finish EXIT
 trap 'exit 1' INT TERM
 
-# The packages and what they need that is not installed here, unpacked and not installed.
+# Download the packages and their missing dependencies, and unpack them without installing them.
 mkdir -p "$folder/debs/partial"
 apt-get install -qq --yes --download-only --reinstall --allow-downgrades --no-install-recommends \
     -o Debug::NoLocking=true -o Dir::Cache::archives="$folder/debs" \
@@ -35,7 +35,7 @@ chmod 755 "$folder"
 install -d -o nobody "$folder/run"
 as_nobody="setpriv --reuid=nobody --regid=nogroup --clear-groups"
 
-# start DATA ADDRESS
+# start DATA ADDRESS: starts PostgreSQL and waits until it accepts connections.
 start() {
     $as_nobody "$bin/postgres" -D "$1" -c listen_addresses="$2" -c port=5377 -c unix_socket_directories= \
         >>"$folder/log" 2>&1 &
@@ -48,7 +48,7 @@ start() {
     exit 1
 }
 
-# connect HOST: which server libpq takes, or why none.
+# connect HOST: prints the address of the server that libpq chooses, or the error.
 connect() {
     unshare -m sh -c 'mount --bind "$1" /etc/hosts && shift && exec "$@"' sh "$folder/hosts" "$bin/psql" -XAt \
         "host=$1 port=5377 user=nobody dbname=postgres target_session_attrs=read-write" \

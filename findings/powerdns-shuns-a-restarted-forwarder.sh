@@ -1,9 +1,11 @@
 #!/bin/sh
-# PowerDNS Recursor 4.8.8 has one forwarder for a zone, and that is away for the moment of one question. Then
-# the recursor answers SERVFAIL for that name for a minute, though the forwarder is back. By the manual a server
-# counts as down after server-down-max-fails (64) questions in a row without an answer, and 0 switches that off.
+# If a zone's only forwarder is down during a single query, PowerDNS Recursor 4.8.8 returns SERVFAIL
+# for that name for a minute, even after the forwarder is back. According to the manual, a server is
+# marked as down only after server-down-max-fails (64) consecutive unanswered queries, and the value
+# 0 disables this.
 #
-# Seen: 61 s of SERVFAIL with server-down-max-fails=0 and no caching of SERVFAIL; none with dont-throttle-netmasks.
+# Observed: 61 s of SERVFAIL with server-down-max-fails=0 and SERVFAIL caching disabled. Adding
+# dont-throttle-netmasks removes the delay.
 set -eu
 
 folder=$(mktemp -d)
@@ -16,7 +18,7 @@ finish() {
 trap finish EXIT
 trap 'exit 1' INT TERM
 
-# The packages and what they need that is not installed here, unpacked and not installed.
+# Download the packages and their missing dependencies, and unpack them without installing them.
 mkdir -p "$folder/debs/partial"
 apt-get install -qq --yes --download-only --reinstall --allow-downgrades --no-install-recommends \
     -o Debug::NoLocking=true -o Dir::Cache::archives="$folder/debs" \
@@ -25,7 +27,7 @@ for package in "$folder"/debs/*.deb; do dpkg-deb -x "$package" "$folder"; done
 LD_LIBRARY_PATH=$(echo "$folder"/lib/*-linux-gnu* "$folder"/usr/lib/*-linux-gnu* | tr ' ' :)
 export LD_LIBRARY_PATH
 
-# The forwarder: a dnsmasq that knows one name. Its process id is in $forwarder.
+# Starts the forwarder, a dnsmasq that knows one name, and sets $forwarder to its pid.
 start_forwarder() {
     "$folder/usr/sbin/dnsmasq" --keep-in-foreground --conf-file=/dev/null --no-hosts --no-resolv --user=root \
         --pid-file= --port=5377 --bind-interfaces --listen-address=127.0.77.1 --host-record=db.example,192.0.2.1 \
@@ -35,13 +37,14 @@ start_forwarder() {
     until [ "$(ask 127.0.77.1)" = 192.0.2.1 ]; do sleep 0.1; done
 }
 
-# ask ADDRESS: the answer, or the code of the failure.
+# ask ADDRESS: prints the resolved address, or SERVFAIL.
 ask() {
     "$folder/usr/bin/dig" +time=5 +tries=1 -p 5377 "@$1" db.example |
         sed -n 's/.*IN\tA\t//p; s/.*status: \(SERVFAIL\).*/\1/p'
 }
 
-# seconds_of_failure OPTION...: how long the recursor fails after one question came while the forwarder was away.
+# seconds_of_failure OPTION...: stops the forwarder for one query and restarts it. Sets $seconds to
+# the time for which the recursor keeps failing.
 seconds_of_failure() {
     start_forwarder
     "$folder/usr/sbin/pdns_recursor" --config-dir="$folder" --socket-dir="$folder" --daemon=no --hint-file=no \

@@ -34,14 +34,15 @@ foreach(path IN LISTS UNIT_TESTS)
     target_compile_definitions(${name} PRIVATE NET_VECTORS="${CMAKE_CURRENT_SOURCE_DIR}/wire/rpc-vectors")
   endif()
   add_test(NAME ${name} COMMAND ${name})
-  # A busy machine can fail what waits for sockets: tests/tally.py runs those once more. Other tests have no such excuse.
+  # Tests that wait on sockets can time out on a busy machine. tests/tally.py retries a failed test
+  # once, but only if it has this label.
   file(STRINGS ${source} sockets LIMIT_COUNT 1
        REGEX "uv_run|<sys/socket.h>|(http|agent|replica|tls)_(fixture|client)[.]h|dns_recursors[.]h")
   if(sockets)
     set_tests_properties(${name} PROPERTIES LABELS sockets)
   endif()
   if(name MATCHES "^test_server_(membership|recovery|replica|http_stream)$")
-    set_tests_properties(${name} PROPERTIES COST 60) # seconds or so: the longest begin first
+    set_tests_properties(${name} PROPERTIES COST 60) # about 60 s; ctest starts these first
   endif()
   if(PROCONSUL_SANITIZE MATCHES "thread")
     set_tests_properties(${name} PROPERTIES ENVIRONMENT
@@ -60,7 +61,7 @@ if(SIM_SOURCES)
   add_test(NAME sim_replay COMMAND sh ${CMAKE_CURRENT_SOURCE_DIR}/sim/test_replay.sh $<TARGET_FILE:sim>)
 endif()
 
-# The gossip protocol: many members in one process.
+# gossip_sim tests the gossip protocol by running many members in one process.
 add_executable(gossip_sim gossip/gossip_sim.c)
 target_link_libraries(gossip_sim PRIVATE gossip_core)
 add_executable(gossip_member gossip/gossip_member.c) # for tests/e2e/test_gossip.py
@@ -70,7 +71,8 @@ add_test(NAME gossip_pool COMMAND gossip_sim pool 100 0 0)
 add_test(NAME gossip_cut COMMAND gossip_sim cut 50 1 60 1)
 add_test(NAME gossip_halves COMMAND gossip_sim cut 50 25 60 1)
 
-# Benchmarks of one layer: tests/bench/bench_<layer>.c; built so that they don't rot, run by hand.
+# Benchmark programs in tests/bench. ctest does not run them, but they are always built so that
+# they keep compiling.
 add_executable(bench_wal bench/bench_wal.c)
 target_link_libraries(bench_wal PRIVATE raft)
 add_executable(bench_echo bench/bench_echo.c)
@@ -78,7 +80,7 @@ add_executable(bench_clients bench/bench_clients.c)
 
 if(PROCONSUL_FUZZ)
   file(GLOB FUZZ_TARGETS CONFIGURE_DEPENDS fuzz/fuzz_*.c)
-  add_custom_target(fuzzers) # without the other tests
+  add_custom_target(fuzzers) # builds only the fuzz targets
   foreach(source IN LISTS FUZZ_TARGETS)
     get_filename_component(name ${source} NAME_WE)
     add_executable(${name} ${source})
@@ -88,8 +90,9 @@ if(PROCONSUL_FUZZ)
   endforeach()
 endif()
 
-# The simulator with deliberate defects that sleep until they are called by name (tests/sim/mutants/run). They are woven into
-# copies of the sources, for this program alone: nothing of it is in what is shipped.
+# sim_mutants is the simulator with deliberate defects, each inactive until it is selected by name
+# (tests/sim/mutants/run). weave.py inserts the defects into copies of the sources, so they never
+# reach the released program.
 find_package(Python3 3.11 COMPONENTS Interpreter QUIET)
 set(MUTANTS_DIR ${CMAKE_CURRENT_SOURCE_DIR}/sim/mutants)
 set(MUTANT_FILES "")
@@ -97,7 +100,7 @@ if(SIM_SOURCES AND Python3_FOUND)
   execute_process(COMMAND ${Python3_EXECUTABLE} ${MUTANTS_DIR}/weave.py --files OUTPUT_VARIABLE MUTANT_FILES
                   OUTPUT_STRIP_TRAILING_WHITESPACE)
 endif()
-# Without an answer there is no such program, and the step that runs it fails.
+# If weave.py listed no files, the target is not defined and the test step that needs it fails.
 if(MUTANT_FILES)
   string(REPLACE "\n" ";" MUTANT_FILES "${MUTANT_FILES}")
   list(TRANSFORM MUTANT_FILES PREPEND ${CMAKE_CURRENT_BINARY_DIR}/woven/ OUTPUT_VARIABLE MUTANT_COPIES)
@@ -109,9 +112,9 @@ if(MUTANT_FILES)
             ${MUTANT_FILES}
     DEPENDS ${MUTANTS_DIR}/weave.py ${MUTANTS_DIR}/table.py ${MUTANTS_DIR}/mutants.toml ${MUTANT_ORIGINALS}
     VERBATIM)
-  # Woven text is for no reader: its warnings are no news.
+  # The copies are generated code, so their warnings are suppressed.
   set_source_files_properties(${MUTANT_COPIES} PROPERTIES COMPILE_OPTIONS "-w")
-  # Its objects come before the libraries, so that they stand in for the unwoven ones.
+  # The copies are linked before the libraries, so they replace the original object files.
   set(UNWOVEN ${SIM_SOURCES})
   list(REMOVE_ITEM UNWOVEN ${MUTANT_ORIGINALS})
   add_executable(sim_mutants EXCLUDE_FROM_ALL ${UNWOVEN} ${MUTANT_COPIES} sim/mutants/mutant.c)

@@ -12,7 +12,7 @@ import re
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "sim", "mutants"))
-import table  # noqa: E402  (its place is told above)
+import table  # noqa: E402  (needs the sys.path entry above)
 
 TESTS = os.path.dirname(os.path.abspath(__file__))
 FOLDERS = {".c": "unit", ".py": "e2e"}

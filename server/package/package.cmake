@@ -1,13 +1,13 @@
-# What `cmake --install` puts in place, and the Debian packages of `cpack`. Three components:
-#   program  the program, its manual page, completion, units
-#   debian   what only a package brings
-#   consul   the name `consul`, for who asks for it: it would hide Consul's own program
+# Rules for `cmake --install` and for the Debian packages that `cpack` builds. The components are:
+#   program  the program, its manual page, shell completions and systemd units
+#   debian   the configuration file and documentation, which only the package installs
+#   consul   symlinks named `consul`; optional, because they would hide Consul's own program
 include(GNUInstallDirs)
 set(here ${CMAKE_CURRENT_LIST_DIR})
 set(CMAKE_INSTALL_DEFAULT_COMPONENT_NAME program)
 set(CMAKE_INSTALL_DEFAULT_DIRECTORY_PERMISSIONS OWNER_READ OWNER_WRITE OWNER_EXECUTE GROUP_READ GROUP_EXECUTE WORLD_READ WORLD_EXECUTE)
 
-# Installs what `command` prints as `file`; further arguments are those of install().
+# Installs the output of `command` as `file`. The remaining arguments are passed to install().
 function(install_output file command)
   if(file MATCHES "\\.gz$")
     string(APPEND command " COMMAND gzip -9n")

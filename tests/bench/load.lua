@@ -1,6 +1,6 @@
--- What wrk sends. BENCH_OPERATION is "get": the URL as it stands; or "put": 128 bytes to one of
--- 10,000 keys, with a counter in the value, so that every PUT changes something. At the end one
--- line "RESULT {json}", for loads.py.
+-- The wrk script for the HTTP loads. If BENCH_OPERATION is "get", it requests the URL unchanged. If
+-- it is "put", it writes 128 bytes to one of 10,000 keys. The value contains a counter, so every
+-- PUT changes its key. At the end, the script prints the line "RESULT {json}" for loads.py.
 
 local KEY_COUNT = 10000
 local VALUE_BYTES = 128
@@ -17,7 +17,7 @@ function setup(thread)
 end
 
 if operation == "put" then
-    acknowledged = 0 -- Globals, for done() reads them through thread:get().
+    acknowledged = 0 -- These are global because done() reads them with thread:get().
     refused = 0
     local count = 0
 
@@ -29,7 +29,7 @@ if operation == "put" then
         return wrk.format("PUT", path, nil, value)
     end
 
-    -- A status of 200 is not enough: a PUT that did nothing says false.
+    -- A status of 200 is not enough: a PUT that had no effect returns 200 with the body "false".
     function response(status, headers, body)
         if status >= 200 and status < 300 and body:sub(1, 4) == "true" then
             acknowledged = acknowledged + 1

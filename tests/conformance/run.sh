@@ -1,8 +1,8 @@
 #!/bin/sh
-# Replays what was recorded from Consul 1.8.7 against our server:
+# Replays the cases recorded from Consul 1.8.7 against Proconsul:
 #   sh tests/conformance/run.sh [-v] [--quick] build/release/proconsul
-# Starts servers of its own on free ports of the loopback and stops them. The last line is
-# "N passed, M failed" over everything.
+# The script starts and stops its own servers on free loopback ports. The last line of its output
+# is the total, "N passed, M failed".
 set -u
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -34,14 +34,14 @@ clean_up() {
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 
-# start_server NAME JSON: the configuration's members beyond ports and folder; sets $addr.
+# start_server NAME JSON: starts a server with the extra configuration JSON, and sets $addr.
 start_server() {
     addr=$(python3 - "$work" "$1" "$2" <<'PY'
 import json, random, socket, sys
 work, name, extra = sys.argv[1:]
 
 def free_port():
-    """None that the kernel gives to clients: one of those could have it by the time that the server starts."""
+    """Returns a free port below the ephemeral range, so that no client socket can take it first."""
     while True:
         port = random.randint(20000, 28000)
         tcp, udp = socket.socket(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -70,7 +70,8 @@ PY
 
 passed=0
 failed=0
-# replay RUNNER ARGUMENT...: prints what it says, and adds its last line. A case that fails runs once more, alone.
+# replay RUNNER ARGUMENT...: runs a runner, prints its output and adds its counts to the totals.
+# A failed case is retried once, alone.
 replay() {
     python3 "$here/../tally.py" cases "$@" $verbose >"$work/out" 2>&1
     cat "$work/out"
@@ -79,16 +80,16 @@ replay() {
     failed=$((failed + $3))
 }
 
-# A server that died is worth a look at its last words.
+# check_server NAME: if the server has died, counts a failure and prints the end of its log.
 check_server() {
     if ! kill -0 "$server_pid" 2>/dev/null; then
-        echo "FAIL the server ended by itself:"
+        echo "FAIL the server exited unexpectedly:"
         tail -n 20 "$work/$1.log"
         failed=$((failed + 1))
     fi
 }
 
-# replay_acl NAME MEMBERS ARGUMENT...: the cases with ACLs, on a server with these members of "acl".
+# replay_acl NAME MEMBERS ARGUMENT...: runs the ACL cases on a server whose "acl" block has MEMBERS.
 replay_acl() {
     name=$1
     start_server "$name" '{"session_ttl_min": "5s", "acl": {"enabled": true, '"$2"'}}'

@@ -37,7 +37,7 @@ class Writer(threading.Thread):
             try:
                 if server.put(key, str(number), timeout=10) is True:
                     self.acknowledged[key] = number
-            except (OSError, ValueError, Exception) as error:  # noqa: B014 - any failure is no acknowledgement
+            except (OSError, ValueError, Exception) as error:  # noqa: B014 - any failure means the write was not acknowledged
                 del error
                 self.failures += 1
                 # The outcome is unknown, so stop checking this key until a later write to it is
@@ -176,7 +176,7 @@ class Locker(threading.Thread):
                 # Like a careful client, rely on the lock only within the TTL.
                 self.held.append((start, min(time.monotonic(), renewed + self.ttl)))
                 self.ask("PUT", "/v1/kv/lock?release=" + self.session, self.name_text)
-            except Exception:  # noqa: BLE001 - the server died or has no leader: end the session, make another
+            except Exception:  # noqa: BLE001 - the server died or has no leader, so replace the session
                 self.end_session()
                 time.sleep(0.1)
 
@@ -184,7 +184,7 @@ class Locker(threading.Thread):
         try:
             if self.session is not None:
                 self.ask("PUT", "/v1/session/destroy/" + self.session)
-        except Exception:  # noqa: BLE001 - then its TTL ends it
+        except Exception:  # noqa: BLE001 - the session will expire by its TTL
             pass
         self.session = None
 

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import time
 
-import cryptography  # noqa: F401 (gossip-tool needs it, and would only fail with a timeout.)
+import cryptography  # noqa: F401 (fail early: without it, gossip-tool would just time out)
 import pytest
 
 from cluster import BINARY, ROOT, Cluster, free_network, wait_for

@@ -60,7 +60,7 @@ class Client(threading.Thread):
         mode = random.choice(("", "?consistent"))
         try:
             status, _, body = self.server().request("GET", "/v1/kv/" + key + mode, timeout=TIMEOUT)
-        except Exception:  # noqa: BLE001 - refused, reset, timed out: no answer
+        except Exception:  # noqa: BLE001 - refused, reset or timed out
             return None
         if status == 404:
             return (None, 0)

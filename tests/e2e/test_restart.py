@@ -30,7 +30,7 @@ class Asker(threading.Thread):
             try:
                 self.ask(self.agent)
                 self.answered += 1
-            except Exception as error:  # noqa: BLE001 - whatever it is, the client noticed something
+            except Exception as error:  # noqa: BLE001 - any error is visible to a client
                 self.failures.append("%s: %r" % (self.ask.__name__, error))
             self.longest = max(self.longest, time.monotonic() - start)
             time.sleep(0.001)

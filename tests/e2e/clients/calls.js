@@ -1,5 +1,5 @@
-// The calls of the npm package `consul`, one after the other; prints what came as JSON.
-// calls.js ADDRESS PORT
+// Exercises the API of the npm package `consul` and prints the results as JSON.
+// Usage: calls.js ADDRESS PORT
 const Consul = require("consul");
 
 async function main() {
@@ -12,7 +12,7 @@ async function main() {
   seen.missing = await client.kv.get("node/none");
   seen.cas = [
     await client.kv.set({ key: "node/key", value: "2", cas: String(entry.ModifyIndex) }),
-    // The package makes nothing of the answer "false".
+    // The package does not return the response "false" as a boolean.
     Boolean(await client.kv.set({ key: "node/key", value: "3", cas: String(entry.ModifyIndex) })),
   ];
   const session = await client.session.create({ name: "js", ttl: "600s", lockdelay: "0s" });
@@ -40,7 +40,7 @@ async function main() {
   seen.members = (await client.agent.members()).length;
   seen.datacenters = await client.catalog.datacenters();
   for (let i = 0; i < 600 && !seen.health; i += 1) {
-    // The agent tells the catalog a moment later.
+    // Poll, because the agent may sync the service to the catalog a moment later.
     seen.health = (await client.health.service("js-service")).length;
     await new Promise((resolve) => setTimeout(resolve, 100));
   }

@@ -1,7 +1,7 @@
-// A candidate of a leader election with the npm package `consul`: takes the lock, holds it for a
-// moment, gives it back, over and over, until its input ends. Prints, for each time that it held it,
-// when that began and ended, on the machine's monotonic clock in nanoseconds.
-// elect.js KEY PORT ADDRESS...
+// A leader election candidate that uses the npm package `consul`. It repeatedly acquires the lock,
+// holds it briefly and releases it, until stdin is closed. Each time, it prints when it began and
+// stopped holding the lock, in nanoseconds of the monotonic clock.
+// Usage: elect.js KEY PORT ADDRESS...
 const Consul = require("consul");
 
 const key = process.argv[2];
@@ -29,13 +29,13 @@ async function hold(client, session) {
   }
   const began = process.hrtime.bigint();
   await sleep(HOLD_MS);
-  const ended = process.hrtime.bigint(); // Before it asks for the release.
+  const ended = process.hrtime.bigint(); // Take the time before requesting the release.
   await client.kv.set({ key, value: "", release: session });
   console.log(began + " " + ended);
   return true;
 }
 
-// A session of unknown state is ended before another is made.
+// Destroys a session whose state is unknown after an error, trying each server in turn.
 async function forget(session) {
   for (let i = 0; i < 100 && session !== null; i += 1) {
     try {

@@ -1,5 +1,6 @@
-// Watches one key with the npm package `consul` and prints each value that it is told of, one a
-// line, until it is "end". watch.js ADDRESS PORT KEY
+// Watches one key with the npm package `consul` and prints each new value on its own line, until
+// the value is "end".
+// Usage: watch.js ADDRESS PORT KEY
 const Consul = require("consul");
 
 const client = new Consul({ host: process.argv[2], port: Number(process.argv[3]) });
@@ -16,4 +17,4 @@ watch.on("change", (entry) => {
     watch.end();
   }
 });
-watch.on("error", () => {}); // It tries again by itself.
+watch.on("error", () => {}); // The watch retries by itself.

@@ -143,7 +143,7 @@ def run_tool(command, seconds, environment=None):
                               timeout=seconds + TOOL_GRACE_S, check=False,
                               env={**os.environ, **(environment or {})})
     except subprocess.TimeoutExpired as error:
-        raise LoadError("%s did not end in time" % command[0]) from error
+        raise LoadError("%s did not exit in time" % command[0]) from error
     if done.returncode != 0:
         raise LoadError("%s: status %d: %s" % (command[0], done.returncode, done.stdout[-400:]))
     return done.stdout
@@ -305,7 +305,7 @@ def failover(cluster):
     for writer in writers:
         writer.join(FAILOVER_S_MAX + 15)
     if not finished:
-        raise LoadError("no write was acknowledged %d s after the leader's end" % FAILOVER_S_MAX)
+        raise LoadError("no write was acknowledged %d s after the leader was killed" % FAILOVER_S_MAX)
     leader.start()
     cluster.wait_leader(60)
     cluster.wait_members(60)

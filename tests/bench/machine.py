@@ -31,8 +31,8 @@ def binaries(options):
     if "consul" in options.products:
         path = shutil.which(os.environ.get("CONSUL_BINARY", "consul"))
         if path is None:
-            raise CannotMeasure("no Consul to compare with: set CONSUL_BINARY, or measure with "
-                                "--product proconsul alone")
+            raise CannotMeasure("Consul was not found: set CONSUL_BINARY, or use "
+                                "--product proconsul")
         found["consul"] = path
     return found
 
@@ -72,7 +72,7 @@ def facts(options, found):
     """Returns the conditions of the measurement (machine, disk, versions, load) as (name, text)."""
     kind = file_system(options.dir)
     if kind == "tmpfs":
-        progress("warning: %s is in memory; syncs cost nothing there" % options.dir)
+        progress("warning: %s is on tmpfs, so the results omit the cost of disk syncs" % options.dir)
     memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
     versions = [name + " " + first_line([found[product], "version"], name + " ")
                 for product, name in (("proconsul", "Proconsul"), ("consul", "Consul"))
@@ -97,5 +97,5 @@ def note(samples, name, figures):
     progress("    %-14s %s" % (name, "  ".join("%s %s" % (key, report.format_number(value))
                                                for key, value in figures.items())))
     if figures.get("strangers_pct", 0) > STRANGERS_PCT_MAX:
-        progress("    warning: other processes took %.0f%% of the machine; rates mean little"
+        progress("    warning: other processes took %.0f%% of the CPU time, so the rates are unreliable"
                  % figures["strangers_pct"])

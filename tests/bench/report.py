@@ -103,5 +103,5 @@ def replace_table(page, markdown, mark=BEGIN):
     before, begin, rest = page.partition(mark)
     _, end, after = rest.partition(END)
     if not begin or not end:
-        raise ValueError("the page lacks the marks %s and %s" % (mark, END))
+        raise ValueError("the page lacks the markers %s and %s" % (mark, END))
     return before + begin + "\n" + markdown + "\n" + end + after

@@ -106,8 +106,8 @@ def test_a_missing_consul_is_said_before_anything_is_started(tmp_path):
     assert b"CONSUL_BINARY" in done.stderr
 
 
-@pytest.mark.parametrize("command, row", [("speed --rounds=2 --only=put-1,locks --seconds=0.1", "| locks | a second |"),
-                                          ("curves --most=1000 --only=keys,waiters --images=", "| memory for each, KiB |")])
+@pytest.mark.parametrize("command, row", [("speed --rounds=2 --only=put-1,locks --seconds=0.1", "| locks | per second |"),
+                                          ("curves --most=1000 --only=keys,waiters --images=", "| memory per query, KiB |")])
 def test_the_scripts_of_the_speed_page_run(command, row, tmp_path):
     script, *arguments = command.split()
     assert row in subprocess.check_output([sys.executable, os.path.join(HERE, script), *arguments, "--dir", str(tmp_path)], text=True, timeout=300)

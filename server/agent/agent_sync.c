@@ -410,7 +410,8 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
 
         outcome = AGENT_OUTCOME_DENIED;
         log_write(LOG_WARN, "agent", "%s blocked by ACLs: id=%s error=\"%s\"", what[proposal->kind],
-                  proposal->object.id != NULL ? proposal->object.id : agent->node_id, failure);
+                  proposal->kind == AGENT_PROPOSAL_NODE ? agent->node_id : proposal->object.id,
+                  failure);
     }
     proposal->next->previous = proposal->previous;
     proposal->previous->next = proposal->next;

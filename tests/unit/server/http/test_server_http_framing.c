@@ -7,6 +7,7 @@
 #include <stdint.h>
 
 #include <cmocka.h>
+#include <llhttp.h>
 
 #include "tests/unit/support/http_client.h"
 
@@ -43,8 +44,13 @@ static const struct framing_case cases[] = {
      "200 OK", "true", false},
     {"trailers are ignored",
      "PUT /v1/kv/a HTTP/1.1\r\n" HOST "Transfer-Encoding: chunked\r\n\r\n"
-     "3\r\nabc\r\n0\r\nContent-Length: 9\r\n\r\n",
+     "3\r\nabc\r\n0\r\nChecksum: 9\r\n\r\n",
      "200 OK", "true", false},
+    /* RFC 9110, 6.5.1 forbids this trailer. llhttp 8 ignores it, and llhttp 9 rejects it. */
+    {"Content-Length in a trailer never frames a body",
+     "PUT /v1/kv/a HTTP/1.1\r\n" HOST "Transfer-Encoding: chunked\r\n\r\n"
+     "3\r\nabc\r\n0\r\nContent-Length: 9\r\n\r\n",
+     LLHTTP_VERSION_MAJOR < 9 ? "200 OK" : "400 Bad Request", NULL, LLHTTP_VERSION_MAJOR >= 9},
     {"chunked in capitals is chunked",
      "PUT /v1/kv/a HTTP/1.1\r\n" HOST "Transfer-Encoding:  CHUNKED \r\n\r\n3\r\nabc\r\n0\r\n\r\n",
      "200 OK", "true", false},

@@ -105,6 +105,7 @@ bool pack_read(struct reader *reader, struct pack_value *value)
         } else if (value->kind == PACK_OTHER) {
             /* Skip an extension, which is a type byte followed by data. The data is 1, 2, 4, 8 or
              * 16 bytes for the fixed forms, and has an explicit length otherwise. */
+            assert(size > 0 || first >= 0xd4);
             (void)reader_bytes(
                 reader, 1 + (size == 0 ? (size_t)1 << (first - 0xd4) : (size_t)value->number));
         }

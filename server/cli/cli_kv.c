@@ -35,12 +35,11 @@ void cli_put_key(struct buffer *out, const char *key)
 static bool kv_read_all(FILE *file, struct buffer *out)
 {
     char piece[16384];
-    size_t size;
 
-    while ((size = fread(piece, 1, sizeof(piece), file)) > 0 && out->size < KV_DATA_BYTES_MAX) {
-        buffer_append(out, piece, size);
+    while (!feof(file) && !ferror(file) && !out->failed && out->size <= KV_DATA_BYTES_MAX) {
+        buffer_append(out, piece, fread(piece, 1, sizeof(piece), file));
     }
-    return ferror(file) == 0 && size == 0 && !out->failed;
+    return !ferror(file) && !out->failed && out->size <= KV_DATA_BYTES_MAX;
 }
 
 bool cli_read_data(const char *argument, struct buffer *out)

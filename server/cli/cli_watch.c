@@ -215,7 +215,12 @@ static int watch_execute(const struct watch_run *run, const struct buffer *resul
 
     if (file == NULL || fwrite(result->data, 1, result->size, file) != result->size ||
         fflush(file) != 0 || fseek(file, 0, SEEK_SET) != 0) {
-        return cli_fail("Error executing handler: cannot write its input: %s", strerror(errno));
+        const int error = errno;
+
+        if (file != NULL) {
+            (void)fclose(file);
+        }
+        return cli_fail("Error executing handler: cannot write its input: %s", strerror(error));
     }
     (void)snprintf(number, sizeof(number), "%" PRIu64, index);
     const struct cli_child child = {.argc = run->call->argc,

@@ -37,7 +37,7 @@ def wait_for(what, condition, seconds):
         except (OSError, http.client.HTTPException, ValueError) as error:
             last = error
         time.sleep(0.1)
-    raise AssertionError("not within %s s: %s (last error: %r)" % (seconds, what, last))
+    raise AssertionError("timed out after %s s waiting for: %s (last error: %r)" % (seconds, what, last))
 
 
 def blocks(page):

@@ -156,7 +156,7 @@ def test_queries_that_wake_together_are_judged_each_for_itself(one):
     path = "/v1/kv/w/?keys&index=" + one.request("GET", "/v1/kv/w/?keys")[1]["X-Consul-Index"]
     with concurrent.futures.ThreadPoolExecutor() as pool:
         answers = [pool.submit(one.request, "GET", path, token=token) for token in tokens]
-        wait_for("three that wait", lambda: any(gauge["Name"].endswith("queries_blocking") and gauge["Value"] == 3
+        wait_for("three blocking queries", lambda: any(gauge["Name"].endswith("queries_blocking") and gauge["Value"] == 3
                                                 for gauge in one.get_json("/v1/agent/metrics")["Gauges"]), 25)
         revoke(one, tokens[2])
         one.put("w/a", "2")
@@ -222,7 +222,7 @@ def test_what_an_agent_allows_without_servers(one):
               for policy in ("extend-cache", "deny", "allow")]
     assert {status(agent, "/v1/agent/self", token) for agent in agents for token in (known, revoked)} == {200}
     revoke(one, revoked)
-    wait_for("the end of a token", lambda: {status(agent, "/v1/agent/self", revoked) for agent in agents} == {403}, 30)
+    wait_for("the revoked token to be rejected", lambda: {status(agent, "/v1/agent/self", revoked) for agent in agents} == {403}, 30)
     one.kill()
     with concurrent.futures.ThreadPoolExecutor(9) as pool:
         asked = [[pool.submit(status, agent, "/v1/agent/self", token) for token in (known, revoked, "rescue")] for agent in agents]
@@ -308,4 +308,4 @@ def test_secrets_are_told_nowhere(cluster):
 
 
 def test_a_token_ends_with_its_time(cluster):
-    wait_for("its end", lambda: cluster.servers[0].request("GET", "/v1/kv/a", token=cluster.expiring)[2] == b"ACL not found", 90)
+    wait_for("the token to expire", lambda: cluster.servers[0].request("GET", "/v1/kv/a", token=cluster.expiring)[2] == b"ACL not found", 90)

@@ -368,7 +368,7 @@ def test_what_a_client_said_of_a_ttl_check_outlives_a_restart_while_its_time_las
         put(server, "/v1/agent/check/pass/long?note=fine")
         put(server, "/v1/agent/check/pass/short?note=fine")
         assert (check(server, "long")["Status"], check(server, "long")["Output"]) == ("passing", "")
-        wait_for("the end of the short one", lambda: check(server, "short")["Status"] == "critical", 60)
+        wait_for("the short TTL to expire", lambda: check(server, "short")["Status"] == "critical", 60)
         assert check(server, "short")["Output"] == ""
 
         single.extra = {}

@@ -52,8 +52,8 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         one.store("a", "b")
         for panel in json.loads((DOCS / "dashboard.json").read_text())["panels"]:
             wait_for(panel["title"], lambda: ask(panel["targets"][0]["expr"].replace("$__rate_interval", "1m")), 60)
-        wait_for("rules at work", lambda: ask("count_over_time(up[1m]) > 3"), 60)
-        wait_for("calm", lambda: not firing(), 120)
+        wait_for("several scrapes", lambda: ask("count_over_time(up[1m]) > 3"), 60)
+        wait_for("no firing alerts", lambda: not firing(), 120)
 
         two.disk("slow")
         fire("SlowDisk", lambda: one.put("a", "b"))
@@ -73,10 +73,10 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
         two.kill()
         fire("NoLeader StaleDNS")
         assert not left
-        line = wait_for("a line", lambda: re.search(r"a majority of the voters is unreachable: since=20\S+ .*missing=(.*) see=(docs/\S+)#(\S+)", one.log()), 60)
+        line = wait_for("the log message about the lost quorum", lambda: re.search(r"a majority of the voters is unreachable: since=20\S+ .*missing=(.*) see=(docs/\S+)#(\S+)", one.log()), 60)
         assert two.name in line[1] and three.name in line[1]
         assert "## " + line[3].replace("-", " ") in pathlib.Path(ROOT, line[2]).read_text().lower()
 
         two.start()
         three.start()
-        wait_for("their end", lambda: not firing() & {"Down", "NoServerToSpare", "ServerUnhealthy", "MemberFailed", "StaleDNS", "DiskFilling"}, 120)
+        wait_for("the alerts to clear", lambda: not firing() & {"Down", "NoServerToSpare", "ServerUnhealthy", "MemberFailed", "StaleDNS", "DiskFilling"}, 120)

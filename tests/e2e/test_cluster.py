@@ -71,7 +71,7 @@ def test_kill_random_servers_under_load_loses_nothing():
             time.sleep(random.uniform(0.2, 1.5))
             victim.start()
         cluster.wait_leader()
-        wait_for("writes enough", lambda: acknowledged(writers) > 50, 60)
+        wait_for("enough writes", lambda: acknowledged(writers) > 50, 60)
         for writer in writers:
             writer.ending.set()
         for writer in writers:
@@ -212,7 +212,7 @@ def test_two_clients_fight_for_a_lock_and_never_hold_it_both():
             victim.kill()
             time.sleep(random.uniform(0.5, 2))
             victim.start()
-        wait_for("grants enough", lambda: sum(len(locker.held) for locker in lockers) > 40 and
+        wait_for("enough lock grants", lambda: sum(len(locker.held) for locker in lockers) > 40 and
                  all(locker.held for locker in lockers), 60)
         ending.set()
         for locker in lockers:
@@ -270,7 +270,7 @@ def test_without_a_leader_requests_wait_before_they_fail():
         cluster.wait_equal()
         cluster.servers[1].kill()
         cluster.servers[2].kill()
-        wait_for("its noticing that it has no quorum", lambda: cluster.servers[0].leader() == "", 60)
+        wait_for("the server to detect the lost quorum", lambda: cluster.servers[0].leader() == "", 60)
 
         def ask(request):
             method, path = request

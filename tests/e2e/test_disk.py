@@ -77,7 +77,7 @@ def test_a_server_whose_sync_fails_stops_and_recovers(shim):
         wait_for("a write through the others", lambda: others[0].put("after", "2", timeout=9), 60)
         leader.disk(None)
         leader.start()
-        wait_for("what the others have",
+        wait_for("the server to catch up",
                  lambda: leader.get_json("/v1/kv/after?stale") is not None, 60)
         assert leader.get_json("/v1/kv/before?stale") is not None
         cluster.wait_equal(60)
@@ -105,7 +105,7 @@ def test_a_leader_whose_disk_hangs_hands_over(shim):
         leader.disk(None)
         cluster.wait_leader(60)
         cluster.wait_equal(60)
-        wait_for("its telling so", lambda: "disk of the Raft log is responding again" in leader.log(), 60)
+        wait_for("the recovery message in the log", lambda: "disk of the Raft log is responding again" in leader.log(), 60)
 
 
 def test_a_leader_whose_disk_hangs_keeps_its_place_when_told_to(shim):
@@ -167,7 +167,7 @@ def test_a_disk_that_hangs_at_a_stop_does_not_keep_the_process(shim):
         assert "shutdown did not finish in" in server.log()
         server.disk(None)
         server.start()
-        wait_for("what was acknowledged", lambda: server.get_json("/v1/kv/k") is not None, 60)
+        wait_for("the acknowledged write", lambda: server.get_json("/v1/kv/k") is not None, 60)
 
 
 def test_a_second_signal_ends_a_stop_that_hangs(shim):
@@ -180,7 +180,7 @@ def test_a_second_signal_ends_a_stop_that_hangs(shim):
                 # Repeat the signal, because it may arrive before the shutdown guard is active.
                 server.process.terminate()
             return server.process.poll() is not None
-        wait_for("the end", ended, 60)
+        wait_for("the process to exit", ended, 60)
         assert server.process.wait() == 1
         server.process = None
         assert "second signal, exiting immediately" in server.log()
@@ -197,9 +197,9 @@ def test_a_slow_disk_is_warned_of_and_measured(shim):
                 server.put("k", "2")
             return text in server.log()
         wait_for("a warning", lambda: told("the disk of the Raft log is slow"), 60)
-        wait_for("its metric", lambda: server.put("k", "2") and (gauge_of(server, "wal.fsync_max") or 0) >= 60, 60)
+        wait_for("the metric to change", lambda: server.put("k", "2") and (gauge_of(server, "wal.fsync_max") or 0) >= 60, 60)
         server.disk(None)
-        wait_for("the end of it", lambda: told("is fast enough again"), 60)
+        wait_for("the recovery message in the log", lambda: told("is fast enough again"), 60)
 
 
 def test_a_leader_whose_machine_slept_does_not_trust_its_lease(shim):
@@ -215,7 +215,7 @@ def test_a_leader_whose_machine_slept_does_not_trust_its_lease(shim):
         session = json.loads(body)["ID"]
         leader.disk("suspend")
         # Look for the simulated pause, because a busy machine causes shorter pauses too.
-        wait_for("its noticing", lambda: any(int(pause) >= 39000 for pause in re.findall(
+        wait_for("the server to detect the pause", lambda: any(int(pause) >= 39000 for pause in re.findall(
             r"this server was paused, extending sessions.*pause=(\d+)ms", leader.log())), 60)
         wait_for("a write", lambda: others_of(cluster, leader)[0].put("k", "v"), 60)
         assert leader.request("PUT", "/v1/session/renew/" + session)[0] == 200
@@ -344,7 +344,7 @@ def write_until_handed_over(leader, value, writes):
         taken += leader.request("PUT", "/v1/kv/fill/%d" % number, value, timeout=60)[0] == 200
         if "transferring leadership to a server that has space" in leader.log():
             return taken
-    wait_for("its handing over", lambda: "transferring leadership to" in leader.log(), 60)
+    wait_for("the leadership transfer", lambda: "transferring leadership to" in leader.log(), 60)
     return taken
 
 
@@ -430,8 +430,8 @@ def test_where_every_disk_of_the_log_is_full_the_leader_stays(three):
         leader = three.wait_leader()
         assert write_until_refused(leader, b"no space left on the Raft log's disk", value, 200) > 50
         for server in three.servers:
-            wait_for("its word", lambda: "disk of the Raft log is full" in server.log(), 60)
-        wait_for("the leader's word", lambda: "no other server has enough space" in leader.log(), 60)
+            wait_for("the log message", lambda: "disk of the Raft log is full" in server.log(), 60)
+        wait_for("the leader's log message", lambda: "no other server has enough space" in leader.log(), 60)
         assert "transferring leadership" not in leader.log()
         assert leader.get_json("/v1/kv/fill/0") is not None
 
@@ -471,13 +471,13 @@ def test_a_full_disk_of_the_state_moves_leadership_and_refuses_what_grows(three)
         disks[follower].fill()
         for number in range(200):  # Enough to use up the follower's reserve.
             assert leader.put("again/%d" % number, value)
-        wait_for("the follower's word",
+        wait_for("the follower's log message",
                  lambda: "cannot be written until there is space" in follower.log(), 60)
         assert follower.alive()
         assert follower.get_json("/v1/kv/more?stale") is not None
         assert follower.request("PUT", "/v1/session/renew/" + session)[0] == 200
         disks[follower].clear()
-        wait_for("what it missed",
+        wait_for("the follower to catch up",
                  lambda: follower.get_json("/v1/kv/again/199?keys&stale") is not None, 60)
 
 
@@ -500,20 +500,20 @@ def test_a_follower_without_space_for_a_restored_state_follows_when_there_is(thr
         assert status == 200, text
         assert leader.get_json("/v1/kv/restored/?keys") is not None
         assert leader.put("new", "1")  # The other servers keep working.
-        wait_for("the follower's word", lambda: "not enough space to load the restored state"
+        wait_for("the follower's log message", lambda: "not enough space to load the restored state"
                  in follower.log() or "cannot be written until there is space" in follower.log(), 60)
         assert follower.alive()
         assert follower.get_json("/v1/kv/old?stale") is not None  # It keeps the old state.
         # It shows nothing of the new state.
         assert follower.request("GET", "/v1/kv/restored/?keys&stale")[0] == 404
-        wait_for("its metric", lambda: any(
+        wait_for("the metric to change", lambda: any(
             gauge["Name"].endswith("state.full") and gauge["Value"] == 1
             for gauge in follower.get_json("/v1/agent/metrics")["Gauges"]), 60)
         disk.clear()
         wait_for("the restored state",
                  lambda: follower.request("GET", "/v1/kv/new?stale")[0] == 200, 60)
         three.wait_equal(60)
-        wait_for("its telling so", lambda: "space is available again" in follower.log(), 60)
+        wait_for("the recovery message in the log", lambda: "space is available again" in follower.log(), 60)
 
 
 NO_ROOM = "not enough space to load the"
@@ -552,7 +552,7 @@ def fetch_without_room(cluster, follower, disk):
     assert leader.request("DELETE", "/v1/kv/old")[0] == 200
     disk.fill(left_kib=8192)  # The store may preallocate half of this.
     follower.start()
-    wait_for("its word", lambda: NO_ROOM in follower.log(), 60)
+    wait_for("the log message", lambda: NO_ROOM in follower.log(), 60)
 
 
 def test_a_follower_without_space_for_a_snapshot_follows_when_there_is():
@@ -564,7 +564,7 @@ def test_a_follower_without_space_for_a_snapshot_follows_when_there_is():
     try:
         with SmallDisk(follower, "state", 400) as disk:
             fetch_without_room(cluster, follower, disk)
-            wait_for("its metric", lambda: gauge_of(follower, "state.full") == 1, 60)
+            wait_for("the metric to change", lambda: gauge_of(follower, "state.full") == 1, 60)
             assert follower.get_json("/v1/kv/old?stale") is not None
             assert follower.get_json("/v1/kv/k/59?keys&stale") is None
             # The retries must not use up the remaining space.
@@ -573,7 +573,7 @@ def test_a_follower_without_space_for_a_snapshot_follows_when_there_is():
             wait_for("the leader's state",
                      lambda: follower.request("GET", "/v1/kv/old?stale")[0] == 404, 60)
             cluster.wait_equal(60)
-            wait_for("its telling so", lambda: "space is available again" in follower.log(), 60)
+            wait_for("the recovery message in the log", lambda: "space is available again" in follower.log(), 60)
             assert follower.log().count(NO_ROOM) == 1
         failed = False
     finally:
@@ -603,11 +603,11 @@ def test_a_server_that_is_restarted_without_room_for_its_snapshot_starts(state):
                 disk.fill(left_kib=4096)
             told = follower.log().count(NO_ROOM)
             follower.start()
-            wait_for("its word", lambda: follower.log().count(NO_ROOM) > told, 60)
+            wait_for("the log message", lambda: follower.log().count(NO_ROOM) > told, 60)
             cluster.wait_leader(60)
             assert "bytes of disk space, but the free space is" in follower.log()
             assert follower.get_json("/v1/agent/self?stale")["Stats"]["raft"]["state"] == "Follower"
-            wait_for("its metric", lambda: gauge_of(follower, "state.full") == 1, 60)
+            wait_for("the metric to change", lambda: gauge_of(follower, "state.full") == 1, 60)
             assert gauge_of(follower, "state.snapshot_waiting") > 30 * 500 * 1024
             status, _, body = follower.request("GET", "/v1/kv/k/1", timeout=30)
             assert status == 500 and b"no space left for the state of this server" in body, body
@@ -624,7 +624,7 @@ def test_a_server_that_is_restarted_without_room_for_its_snapshot_starts(state):
             disk.clear()
             wait_for("the leader's state", lambda: follower.get_json("/v1/kv/new?stale"), 60)
             cluster.wait_equal(60)
-            wait_for("its metric", lambda: gauge_of(follower, "state.snapshot_waiting") == 0, 60)
+            wait_for("the metric to change", lambda: gauge_of(follower, "state.snapshot_waiting") == 0, 60)
             wait_for("its DNS", lambda: rcode_of(follower, "server-2.node.consul") ==
                      dns.rcode.NOERROR, 60)
             assert follower.get_json("/v1/kv/old") is None
@@ -655,13 +655,13 @@ def test_a_state_at_its_limit_refuses_what_grows():
         cluster.wait_leader()
         for number in range(120):
             assert leader.put("k/%d" % number, value)
-        wait_for("the follower's word",
+        wait_for("the follower's log message",
                  lambda: "Free disk space or raise limits.state_max_size" in follower.log(), 60)
         assert follower.get_json("/v1/kv/k/0?keys&stale") is not None
         follower.stop()
         follower.state_max_mib = 1024
         follower.start()
-        wait_for("what it missed",
+        wait_for("the follower to catch up",
                  lambda: follower.get_json("/v1/kv/k/119?keys&stale") is not None, 60)
         # Now make the leader reach its limit.
         leader.stop()
@@ -693,7 +693,7 @@ def test_a_full_disk_of_snapshots_stops_no_writes():
             value = os.urandom(100 * 1024)
             for number in range(60):
                 assert server.put("k%d" % number, value)
-            wait_for("its word", lambda: "no space" in server.log().lower(), 60)
+            wait_for("the log message", lambda: "no space" in server.log().lower(), 60)
             assert server.put("k", "v")
             disk.clear()
             disk.resize(100)
@@ -724,7 +724,7 @@ def test_a_follower_without_space_for_a_snapshot_gets_it_later():
                 name for name in os.listdir(os.path.join(leader.data_dir, "snapshots"))
                 if not name.startswith(".")], 60)
             follower.start()
-            wait_for("its word", lambda: "no space" in follower.log().lower(), 60)
+            wait_for("the log message", lambda: "no space" in follower.log().lower(), 60)
             assert leader.put("k", "v")
             assert follower.alive()
             disk.clear()

@@ -247,7 +247,7 @@ def test_dnsmasq_caches_what_may_be_kept_and_nothing_else():
         with dnsmasq(one) as (port, log):
             for _ in range(3):
                 assert addresses("127.0.0.1", port, "kept.service.consul") == ["10.7.0.1"]
-            wait_for("its saying so", lambda: "cached kept.service.consul is 10.7.0.1" in log(), 60)
+            wait_for("the cache hit in dnsmasq's log", lambda: "cached kept.service.consul is 10.7.0.1" in log(), 60)
             # Records with a TTL of 0 are never cached, so a failover is visible immediately.
             for address in ("10.8.1.1", "10.8.1.2"):
                 set_master(one, address)

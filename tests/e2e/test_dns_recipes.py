@@ -403,11 +403,11 @@ def test_pgbouncer_follows_a_primary_whose_predecessor_still_accepts(cluster):
     with tempfile.TemporaryDirectory() as folder, postgresql(folder, (old, new), port), \
             dnsmasq(leader, name_server, 53) as (_, log), pgbouncer(recipe, name_server) as follower, \
             pgbouncer(alone, name_server) as keeper:
-        wait_for("a look-up in vain", lambda: follower() is None and MASTER + " is NXDOMAIN" in log(), 30)
+        wait_for("a failed lookup", lambda: follower() is None and MASTER + " is NXDOMAIN" in log(), 30)
         set_master(leader, old)
         # Without the documented settings, this takes at least 15 s.
         wait_for("the first primary", lambda: follower() == old, 10)
-        wait_for("the same without them", lambda: keeper() == old, 60)
+        wait_for("the first primary without the settings", lambda: keeper() == old, 60)
         set_master(leader, new)
         wait_for("the next primary", lambda: follower() == new, 30)
         end = time.monotonic() + 3

@@ -138,7 +138,7 @@ def test_the_command_line_and_foreign_members(program, tmp_path):
         wait_for("its leave", lambda: members(agent)[-1] == ["fake", "left", "client"], 60)
         consul(agent, "force-leave", "-prune", "fake")
         for one in (server, agent):
-            wait_for("its end", lambda: members(one) == ours, 60)
+            wait_for("the member to be pruned", lambda: members(one) == ours, 60)
         assert "No node found with name 'fake'" in consul(agent, "force-leave", "fake", status=1)
         consul(agent, "leave")
         wait_for("the agent's leave", lambda: members(server)[-1] == [agent.name, "left", "client"], 60)

@@ -191,7 +191,7 @@ def test_who_leaves_amid_its_answer_costs_nothing(one):
     head, body = Reader(one, "/v1/kv/large/?recurse").read_all()
     assert "content-encoding: gzip" in head
     assert len(json.loads(body)) == VALUES
-    wait_for("their memory", lambda: one.memory_mib() <= before + MEMORY_MIB_MAX, 60)
+    wait_for("the memory to be released", lambda: one.memory_mib() <= before + MEMORY_MIB_MAX, 60)
 
 
 def test_slow_readers_leave_others_their_answers_and_get_their_own(one):

@@ -123,7 +123,7 @@ def test_failures_are_told_with_who_asked_but_no_secret_and_not_for_ever(server)
     server.request("POST", "/v1/operator/keyring", '{"Key": "hush"}')
     assert 10 <= len(re.findall(r"\[ERROR\] agent.http: Request error: method=PUT url=/v1/kv/bad from=127\.\S+ error=", server.log())) < 30
     assert "hush" not in server.log()
-    wait_for("a word of a check that never passed", lambda: "Check is now critical: check=never" in server.log(), 60)
+    wait_for("the log message about the failing check", lambda: "Check is now critical: check=never" in server.log(), 60)
 
 
 def test_watches_run_their_handlers_until_a_reload_or_the_agents_death(tmp_path):

@@ -102,7 +102,7 @@ def drill(cluster, group, hosts):
     report["primary again after"] = time.monotonic() - start
     group.wait_dns(primary, 120)
     inserter.wait_progress(120)
-    after = {entry["Key"]: entry for entry in wait_for("what it keeps there", lambda: primary.server.get_json(
+    after = {entry["Key"]: entry for entry in wait_for("Patroni's keys", lambda: primary.server.get_json(
         "/v1/kv/service/%s/?recurse" % SCOPE), 60)}
     for entry in before:
         name = entry["Key"].rpartition("/")[2]

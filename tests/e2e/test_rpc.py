@@ -165,7 +165,7 @@ def test_recorded_calls_without_a_leader():
     cluster = Cluster(3, {"performance": {"rpc_hold_timeout": "100ms"}})
     try:
         cluster.servers[0].start()
-        wait_for("its start", lambda: cluster.servers[0].leader() == "", 60)
+        wait_for("the server to start", lambda: cluster.servers[0].leader() == "", 60)
         replay_all(cluster.servers[0], vector("rpc-vectors/no-leader")["calls"], False)
     finally:
         cluster.close()
@@ -232,11 +232,11 @@ def test_queries_block_and_a_server_that_stops_sends_its_agents_on():
         key.begin("KVS.Get", Key="a", MinQueryIndex=key("KVS.Get", Key="a")["Index"])
         for caller in (roots, vanishing):
             caller.begin("ConnectCA.Roots", MinQueryIndex=1)
-        wait_for("three that wait", lambda: parked(server) == 3, 60)
+        wait_for("three blocking queries", lambda: parked(server) == 3, 60)
         vanishing.socket.close()
         server.store("a", "2")
         assert key.reply()["Entries"][0]["Value"] == "2"
-        wait_for("one that waits", lambda: parked(server) == 1, 60)
+        wait_for("one remaining blocking query", lambda: parked(server) == 1, 60)
         server.process.terminate()
         assert roots.reply()["Index"] == 1
         with pytest.raises(Refused, match="^No cluster leader.*session shutdown"):

@@ -227,7 +227,7 @@ def wear_down(cluster, watched, seconds):
             samples.append(memory_kib(watched))
             time.sleep(1)
         victim.start()
-        wait_for("the one that was restarted", victim.leader, 60)
+        wait_for("the restarted server", victim.leader, 60)
     return samples, kills
 
 

@@ -127,10 +127,10 @@ def test_snapshots_on_their_way_cost_no_memory():
         with Peak(server) as peak:
             readers = [Reader(server) for _ in range(4)]
             for reader in readers:
-                wait_for("its beginning", reader.begun, 60)
+                wait_for("the response to start", reader.begun, 60)
             for reader in readers:
                 reader.close()
-            wait_for("their end", lambda: not spooled(server), 60)
+            wait_for("the temporary files to be closed", lambda: not spooled(server), 60)
             status, headers, data = server.request("GET", "/v1/snapshot", timeout=60)
         assert status == 200 and len(data) > 50 << 20 and int(headers["Content-Length"]) == len(data)
         assert peak.growth_mib() < GROWTH_MIB_MAX
@@ -144,7 +144,7 @@ def test_snapshots_on_their_way_cost_no_memory():
             wait_for("both files", lambda: len(spooled(server)) == 2, 60)
             for sender in senders:
                 sender.close()
-            wait_for("their end", lambda: not spooled(server), 60)
+            wait_for("the temporary files to be closed", lambda: not spooled(server), 60)
             status, _, text = server.request("PUT", "/v1/snapshot", data[:-8], timeout=60)
         assert status == 500 and b"unexpected EOF" in text, text
         assert peak.growth_mib() < GROWTH_MIB_MAX
@@ -152,7 +152,7 @@ def test_snapshots_on_their_way_cost_no_memory():
         assert server.request("DELETE", "/v1/kv/k/?recurse")[0] == 200
         assert server.request("PUT", "/v1/snapshot", data, timeout=120)[0] == 200
         assert state_of(server) == saved
-        wait_for("its end", lambda: not spooled(server), 60)
+        wait_for("the temporary file to be closed", lambda: not spooled(server), 60)
 
 
 def test_who_vanishes_amid_a_snapshot_leaves_nothing():
@@ -162,20 +162,20 @@ def test_who_vanishes_amid_a_snapshot_leaves_nothing():
         data = server.request("GET", "/v1/snapshot", timeout=60)[2]
         for _ in range(8):  # More rounds than transfer slots, to detect a leaked slot.
             reader = Reader(server)
-            wait_for("its beginning", reader.begun, 60)
-            wait_for("its file", lambda: spooled(server), 60)
+            wait_for("the response to start", reader.begun, 60)
+            wait_for("the temporary file", lambda: spooled(server), 60)
             sender = Sender(server, len(data))
             sender.send(data[:4 << 20])
-            wait_for("its file", lambda: len(spooled(server)) == 2, 60)
+            wait_for("the temporary file", lambda: len(spooled(server)) == 2, 60)
             reader.close()
             sender.close()
-            wait_for("their end", lambda: not spooled(server), 60)
+            wait_for("the temporary files to be closed", lambda: not spooled(server), 60)
         # Also disconnect while the snapshot is still being created.
         for _ in range(8):
             reader = Reader(server)
-            wait_for("its making", lambda: spooled(server), 60)
+            wait_for("the archive file to appear", lambda: spooled(server), 60)
             reader.close()
-            wait_for("its end", lambda: not spooled(server), 60)
+            wait_for("the temporary file to be closed", lambda: not spooled(server), 60)
         assert server.request("PUT", "/v1/snapshot", data, timeout=60)[0] == 200
 
 
@@ -200,17 +200,17 @@ def test_a_server_that_is_killed_amid_snapshots_keeps_nothing_of_them():
         for amid_making in (True, False):
             sender = Sender(server, len(data))
             sender.send(data[:4 << 20])
-            wait_for("its file", lambda: spooled(server), 60)
+            wait_for("the temporary file", lambda: spooled(server), 60)
             reader = being_made(server) if amid_making else Reader(server)
             if not amid_making:
-                wait_for("its beginning", reader.begun, 60)
+                wait_for("the response to start", reader.begun, 60)
                 wait_for("both files", lambda: len(spooled(server)) == 2, 60)
             server.kill()
             reader.close()
             sender.close()
             server.start()
             cluster.wait_leader()
-            wait_for("what was there before", lambda: sorted(os.listdir(server.data_dir)) == before, 60)
+            wait_for("the temporary files to be removed", lambda: sorted(os.listdir(server.data_dir)) == before, 60)
             assert not spooled(server)
 
 
@@ -252,10 +252,10 @@ def test_a_full_disk_refuses_snapshots_says_why_and_is_as_it_was(one):
         idle = os.statvfs(server.data_dir).f_bavail
         status, _, data = server.request("GET", "/v1/snapshot", timeout=60)
         assert status == 200
-        wait_for("its end", lambda: not spooled(server), 60)
+        wait_for("the temporary file to be closed", lambda: not spooled(server), 60)
         # Allow a few blocks for the server's log and other files. Poll, because the kernel frees a
         # file's blocks some time after it is closed.
-        wait_for("its space to be free", lambda: os.statvfs(server.data_dir).f_bavail >= idle - 64, 60)
+        wait_for("the disk space to be released", lambda: os.statvfs(server.data_dir).f_bavail >= idle - 64, 60)
         hint = ("no space left for the snapshot: free disk space in %s (" % server.data_dir).encode()
         # 12 MiB holds only part of the state. 30 MiB holds the state but not also its archive.
         for left_mib in (12, 30):
@@ -263,7 +263,7 @@ def test_a_full_disk_refuses_snapshots_says_why_and_is_as_it_was(one):
             free = os.statvfs(server.data_dir).f_bavail
             status, _, text = server.request("GET", "/v1/snapshot", timeout=60)
             assert status == 500 and text.startswith(hint), text
-            wait_for("its end", lambda: not spooled(server), 60)
+            wait_for("the temporary file to be closed", lambda: not spooled(server), 60)
             # An upload may use only a quarter of the free space, because the Raft log needs space
             # too.
             sender = Sender(server, len(data))
@@ -273,8 +273,8 @@ def test_a_full_disk_refuses_snapshots_says_why_and_is_as_it_was(one):
             sender.close()
             status, text = chunked(server, data)
             assert status == 500 and text.startswith(hint), text
-            wait_for("its end", lambda: not spooled(server), 60)
-            wait_for("its space to be free", lambda: os.statvfs(server.data_dir).f_bavail >= free - 64, 60)
+            wait_for("the temporary file to be closed", lambda: not spooled(server), 60)
+            wait_for("the disk space to be released", lambda: os.statvfs(server.data_dir).f_bavail >= free - 64, 60)
             assert state_of(server) == saved
             disk.clear()
         assert server.request("PUT", "/v1/snapshot", data, timeout=60)[0] == 200

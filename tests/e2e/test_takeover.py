@@ -126,7 +126,7 @@ def test_an_agent_takes_over_what_consuls_has_kept():
         assert server.get_json("/v1/agent/services")["pg/1"]["Service"] == "pg"
         assert {(one["Type"], one["ServiceID"], one["Notes"]) for one in server.get_json("/v1/agent/checks").values()} == {("ttl", "pg/1", ""), ("maintenance", "", "why")}
         assert server.request("PUT", "/v1/agent/service/deregister/pg/1")[0] == 200
-        wait_for("its file's end", lambda: not os.listdir(server.data_dir + "/services"), 60)
+        wait_for("the service file to be removed", lambda: not os.listdir(server.data_dir + "/services"), 60)
 
 
 def step(name, on, more=""):
@@ -247,7 +247,7 @@ def take_over(cluster, group, holder):
         server.process.wait(60)
         server.process = None
         server.start()
-        wait_for("its vote", lambda: server.get_json("/v1/operator/autopilot/health")["FailureTolerance"] == 1, 60)
+        wait_for("the server to become a voter", lambda: server.get_json("/v1/operator/autopilot/health")["FailureTolerance"] == 1, 60)
     writer.over = True
     print("%d writes, the longest %.2f s; %d inserts, %d failed" % (writer.count, writer.longest, len(inserter.acknowledged), inserter.errors))
     assert (writer.failures, inserter.errors, locks(), group.primaries(), holder.poll()) == ([], 0, held, [primary], None)

@@ -239,7 +239,7 @@ def test_a_clients_certificate_makes_no_server(strict, ours, theirs):
     strict.agents.append(impostor)
     impostor.start()
     foreign = strict.start_agent(theirs.files("client"))
-    wait_for("its attempt", lambda: impostor.name in [member["Name"] for member in leader.get_json("/v1/agent/members")], 60)
+    wait_for("the impostor to join gossip", lambda: impostor.name in [member["Name"] for member in leader.get_json("/v1/agent/members")], 60)
     wait_for("the agent's refusal", lambda: b"x509" in foreign.request("GET", "/v1/kv/a")[2], 60)
     assert "the certificate is not valid for server.dc1.consul" in impostor.log()
     assert len(leader.get_json("/v1/operator/raft/configuration")["Servers"]) == 3 and "adding a server" not in leader.log()

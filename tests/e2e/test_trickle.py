@@ -81,8 +81,8 @@ def test_who_reads_a_few_bytes_a_second_is_closed_and_its_memory_given_back():
                 client.read()
             return sockets(server) <= idle
 
-        wait_for("their end", closed, 150)
-        wait_for("their memory", lambda: server.memory_mib() <= before + MEMORY_MIB_MAX, 60)
+        wait_for("the connections to be closed", closed, 150)
+        wait_for("the memory to be released", lambda: server.memory_mib() <= before + MEMORY_MIB_MAX, 60)
         assert server.request("GET", "/v1/snapshot", timeout=60)[0] == 200
         assert base64.b64decode(server.get_json("/v1/kv/small")[0]["Value"]) == b"1"
         for client in clients:

@@ -11,6 +11,10 @@
  * recursors know, and should not be delayed much when no server is reachable. */
 enum { ADDRESS_WAIT_MS = 1000 };
 
+/* Interval at which waiting queries ask the mirror for their entries again. The mirror fetches only
+ * a limited number of new names at a time, and it may evict an entry before a query has used it. */
+enum { WANT_AGAIN_MS = 50 };
+
 /* --- waiting queries --- */
 
 struct waiter {
@@ -19,7 +23,6 @@ struct waiter {
     char name[DNS_NAME_BYTES_MAX + 1];
     bool confirmed; /* The query has already waited for a confirmation. */
     uint64_t deadline_ms;
-    uint32_t client_hash;
     struct dns_client client;
     size_t size;
     uint8_t query[DNS_UDP_QUERY_BYTES_MAX];
@@ -27,7 +30,10 @@ struct waiter {
 
 struct dns_mirror_waiters {
     size_t count;
-    struct waiter list[DNS_PARKED_MAX]; /* Unordered. */
+    uint64_t due_ms; /* When dns_mirror_expire next goes through the list. */
+    /* Stored apart from the large entries of `list` so that they can be scanned quickly. */
+    uint32_t client_hashes[DNS_WAITERS_MAX];
+    struct waiter list[DNS_WAITERS_MAX]; /* Unordered. */
 };
 
 struct dns_mirror_waiters *dns_mirror_waiters_new(void)
@@ -45,9 +51,23 @@ static bool client_is_welcome(const struct dns_mirror_waiters *waiters, uint32_t
     size_t of_client = 0;
 
     for (size_t i = 0; i < waiters->count; i++) {
-        of_client += waiters->list[i].client_hash == hash;
+        of_client += waiters->client_hashes[i] == hash;
     }
-    return of_client < DNS_PARKED_PER_CLIENT_MAX;
+    return of_client < DNS_WAITERS_PER_CLIENT_MAX;
+}
+
+static void waiter_want(const struct dns_mirror *mirror, const struct waiter *waiter)
+{
+    mirror->want(mirror->context, waiter->kind, slice_from(waiter->name, waiter->name_size));
+}
+
+static void waiter_remove(struct dns_mirror_waiters *waiters, size_t index)
+{
+    waiters->count--;
+    if (index < waiters->count) {
+        waiters->list[index] = waiters->list[waiters->count];
+        waiters->client_hashes[index] = waiters->client_hashes[waiters->count];
+    }
 }
 
 bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
@@ -65,10 +85,14 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, c
                            ? ADDRESS_WAIT_MS
                            : view->mirror->wait_ms);
     }
-    if (deadline_ms <= worker->now_ms || waiters->count == DNS_PARKED_MAX ||
+    if (deadline_ms <= worker->now_ms || waiters->count == DNS_WAITERS_MAX ||
         size > DNS_UDP_QUERY_BYTES_MAX || !client_is_welcome(waiters, client_hash)) {
         return false;
     }
+    if (waiters->count == 0) {
+        waiters->due_ms = worker->now_ms + WANT_AGAIN_MS;
+    }
+    waiters->client_hashes[waiters->count] = client_hash;
     struct waiter *waiter = &waiters->list[waiters->count++];
 
     waiter->kind = view->kind;
@@ -76,12 +100,10 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, c
     memcpy(waiter->name, view->name, view->name_size);
     waiter->confirmed = worker->confirming;
     waiter->deadline_ms = deadline_ms;
-    waiter->client_hash = client_hash;
     dns_client_keep(&waiter->client, asker);
     waiter->size = size;
     memcpy(waiter->query, query, size);
-    view->mirror->want(view->mirror->context, waiter->kind,
-                       slice_from(waiter->name, waiter->name_size));
+    waiter_want(view->mirror, waiter);
     return true;
 }
 
@@ -92,10 +114,7 @@ static void waiter_answer(struct dns_worker *worker, size_t index)
     struct dns_mirror_waiters *waiters = worker->waiters;
     struct waiter taken = waiters->list[index];
 
-    waiters->count--;
-    if (index < waiters->count) {
-        waiters->list[index] = waiters->list[waiters->count];
-    }
+    waiter_remove(waiters, index);
     dns_client_answer(worker, &taken.client,
                       &(struct dns_asker){.again = true, .mirror_deadline_ms = taken.deadline_ms},
                       taken.confirmed, taken.query, taken.size);
@@ -127,19 +146,21 @@ void dns_mirror_serve(struct dns_worker *worker)
 int dns_mirror_expire(struct dns_worker *worker)
 {
     struct dns_mirror_waiters *waiters = worker->waiters;
-    uint64_t next_ms = UINT64_MAX;
 
-    for (size_t i = 0; waiters != NULL && i < waiters->count;) {
-        const uint64_t deadline_ms = waiters->list[i].deadline_ms;
-
-        if (deadline_ms <= worker->now_ms) {
-            waiter_answer(worker, i);
-            continue;
-        }
-        next_ms = deadline_ms < next_ms ? deadline_ms : next_ms;
-        i++;
+    if (waiters == NULL || waiters->count == 0) {
+        return -1;
     }
-    return next_ms == UINT64_MAX ? -1 : (int)(next_ms - worker->now_ms);
+    if (waiters->due_ms <= worker->now_ms) {
+        waiters->due_ms = worker->now_ms + WANT_AGAIN_MS;
+        for (size_t i = 0; i < waiters->count;) {
+            if (waiters->list[i].deadline_ms <= worker->now_ms) {
+                waiter_answer(worker, i);
+            } else {
+                waiter_want(worker->resolver->view.mirror, &waiters->list[i++]);
+            }
+        }
+    }
+    return (int)(waiters->due_ms - worker->now_ms);
 }
 
 void dns_mirror_drop(struct dns_worker *worker, const struct dns_conn *conn)
@@ -152,10 +173,7 @@ void dns_mirror_drop(struct dns_worker *worker, const struct dns_conn *conn)
             continue;
         }
         dns_client_drop(&waiters->list[i].client);
-        waiters->count--;
-        if (i < waiters->count) {
-            waiters->list[i] = waiters->list[waiters->count];
-        }
+        waiter_remove(waiters, i);
     }
 }
 

@@ -43,11 +43,15 @@ enum {
     DNS_FORWARDS_MAX = 1024,
     /* Maximum number of idle c-ares channels that a thread keeps for reuse. */
     DNS_CHANNELS_IDLE_MAX = 64,
-    /* Maximum number of queries per thread that wait for a confirmation, and likewise for a mirror
-     * entry. */
+    /* Maximum number of queries per thread that wait for a confirmation. */
     DNS_PARKED_MAX = 512,
     /* Maximum number of parked queries per thread from one client address. */
     DNS_PARKED_PER_CLIENT_MAX = 256,
+    /* Maximum number of queries per thread that wait for a mirror entry. */
+    DNS_WAITERS_MAX = 2048,
+    /* Maximum number of those queries from one client address. A proxy that starts may send an A
+     * and an AAAA query for each of several hundred names. */
+    DNS_WAITERS_PER_CLIENT_MAX = 1024,
     DNS_FRAME_BYTES = 2, /* Size of the length prefix of a message over TCP. */
 };
 
@@ -272,8 +276,8 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, c
                      size_t size);
 /* Answers the queries whose entries have arrived. */
 void dns_mirror_serve(struct dns_worker *worker);
-/* Answers the queries whose deadline has passed. Returns the milliseconds until the next deadline,
- * or -1 if there is none. */
+/* Answers the queries whose deadline has passed, and asks the mirror again for the entries of the
+ * others. Returns the milliseconds until the next call is due, or -1 if no query waits. */
 int dns_mirror_expire(struct dns_worker *worker);
 /* Discards a connection's waiting queries. */
 void dns_mirror_drop(struct dns_worker *worker, const struct dns_conn *conn);

@@ -103,6 +103,8 @@ struct upstream {
     uv_timer_t timer;
     uint64_t dialled_ms;
     uint64_t rebalance_ms;
+    void (*on_connected)(void *context); /* See upstream_watch. */
+    void *on_connected_context;
     char problem[160]; /* Description of the last connection failure. */
     bool freed;
     bool mux_conns_closed, timer_closed;
@@ -203,6 +205,7 @@ static void line_on_up(struct mux_conn *mux_conn)
     struct line *line = mux_conn_context(mux_conn);
     struct upstream *upstream = line->upstream;
     struct upstream_peer *server = upstream_find(upstream, &line->server);
+    const bool reconnected = upstream->line == NULL;
     struct upstream_exchange *exchange;
 
     assert(server != NULL); /* upstream_set_servers closes connections to unlisted servers. */
@@ -218,6 +221,9 @@ static void line_on_up(struct mux_conn *mux_conn)
     upstream->rebalance_ms = uv_now(upstream->options.loop) + UPSTREAM_REBALANCE_MS +
                              upstream_random(UPSTREAM_REBALANCE_MS / 2);
     upstream_look(upstream, UPSTREAM_IDLE_MS);
+    if (reconnected && upstream->on_connected != NULL) {
+        upstream->on_connected(upstream->on_connected_context);
+    }
     while (upstream->line == line && (exchange = TAILQ_FIRST(&upstream->waiting)) != NULL) {
         TAILQ_REMOVE(&upstream->waiting, exchange, entry);
         exchange_start(exchange);
@@ -965,6 +971,12 @@ void upstream_reconnect(struct upstream *upstream)
     }
     upstream->dialled_ms = 0;
     upstream_look(upstream, 0);
+}
+
+void upstream_watch(struct upstream *upstream, void (*on_connected)(void *context), void *context)
+{
+    upstream->on_connected = on_connected;
+    upstream->on_connected_context = context;
 }
 
 const char *upstream_server_name(const struct upstream *upstream)

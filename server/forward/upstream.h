@@ -71,6 +71,10 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
  * it closes all connections and dials again without delay. Repeatable requests move to the new
  * connection; others that were already sent fail. */
 void upstream_reconnect(struct upstream *upstream);
+/* Sets the function that is called when a connection comes up while there is no current one. Unlike
+ * a move for load balancing, this may follow an outage of any length, and the server may belong to
+ * a rebuilt cluster. The function may start and cancel calls. NULL removes it. */
+void upstream_watch(struct upstream *upstream, void (*on_connected)(void *context), void *context);
 /* Returns the name of the current server, or NULL if none is connected. The string is valid until
  * the next event loop iteration. */
 const char *upstream_server_name(const struct upstream *upstream);

@@ -13,9 +13,11 @@
 enum {
     RETRY_MS_MIN = 250, /* Delay after the first failed fetch; doubles with each failure. */
     /* Maximum delay before a failed fetch of a mirror entry is retried. */
-    RETRY_MS_MAX = 8000,
-    /* Maximum retry delay for a new mirror entry, for which a query may be waiting. */
-    RETRY_WANTED_MS_MAX = 1000,
+    RETRY_MS_MAX = 1000,
+    /* Delay before a mirror entry is fetched again after its response could not be stored. */
+    RETRY_UNUSABLE_MS = 8000,
+    /* A mirror entry that has never had a response is dropped this long after its last query. */
+    UNANSWERED_MS = 8000,
     QUIET_MS = 5,           /* Delay after a response without changes. */
     LATER_MS = 100,         /* Delay of a fetch that exceeds a rate limit. */
     ABSENT_LATER_MS = 1000, /* The same delay for names that do not exist. */
@@ -35,7 +37,8 @@ struct mirror_entry {
     bool asking;     /* A fetch is in progress. */
     bool stale;      /* Any server may respond to that fetch. */
     bool confirming; /* mirror_confirm is waiting for that fetch. */
-    bool vouched;    /* The leader has supplied the entry since this process started. */
+    bool vouched;    /* The leader has supplied the entry since the start or the last refresh. */
+    bool saved;      /* The entry is from an earlier run, and has had no response in this one. */
     bool exists;
     enum dns_mirror_kind kind;
     uint64_t index;    /* Index of the last response, or 0 if there has never been one. */
@@ -54,6 +57,8 @@ struct mirror {
     uint64_t housekeeping_ms;
     struct rate_bucket news, absents;
     uint64_t version;
+    uint64_t release_ms; /* When to stop withholding saved entries, or 0 if none are withheld. */
+    bool indexes_void;   /* The store's indexes must be forgotten before the next write. */
     unsigned confirming; /* Number of fetches that mirror_confirm is waiting for. */
     bool confirm_good;
     size_t count; /* Number of slots ever used. The memory of the rest is untouched. */
@@ -86,6 +91,12 @@ static uint64_t entry_asked_ms(const struct mirror *mirror, struct mirror_entry 
 static bool entry_is_absent(const struct mirror_entry *entry)
 {
     return entry->index == 0 || !entry->exists;
+}
+
+/* Returns true if no server has supplied the entry since this process started. */
+static bool entry_is_new(const struct mirror_entry *entry)
+{
+    return entry->index == 0 || entry->saved;
 }
 
 static unsigned entry_place(const struct mirror *mirror, const struct mirror_entry *entry)
@@ -121,12 +132,11 @@ static void entry_stop(struct mirror *mirror, struct mirror_entry *entry)
 static void entry_failed(struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
 {
     const unsigned doublings = entry->failures < 5 ? entry->failures : 5;
-    const uint64_t most_ms = entry->index == 0 ? RETRY_WANTED_MS_MAX : RETRY_MS_MAX;
     const uint64_t retry_ms = (uint64_t)RETRY_MS_MIN << doublings;
 
     entry->failures++;
-    entry->due_ms = now_ms + (retry_ms < most_ms ? retry_ms : most_ms);
-    if (entry->index == 0 && !entry->stale) {
+    entry->due_ms = now_ms + (retry_ms < RETRY_MS_MAX ? retry_ms : RETRY_MS_MAX);
+    if (entry_is_new(entry) && entry->failures % 2 == 1) {
         entry->due_ms = now_ms; /* Retry at once, this time accepting any server. */
     }
     confirm_done(mirror, entry, false);
@@ -134,7 +144,11 @@ static void entry_failed(struct mirror *mirror, struct mirror_entry *entry, uint
 
 static void entry_ask(struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
 {
-    const bool first = entry->index == 0;
+    const bool first = entry_is_new(entry) && !entry->confirming;
+    /* No query waits for a saved entry for long, so its later attempts give the leader more time.
+     */
+    const bool hurried = first && (!entry->saved || entry->failures == 0);
+    const bool current = entry->vouched && entry->failures == 0;
 
     assert(!entry->asking);
     /* Until an entry's first response arrives, attempts alternate between the leader and any
@@ -143,9 +157,9 @@ static void entry_ask(struct mirror *mirror, struct mirror_entry *entry, uint64_
     const struct mirror_fetch fetch = {
         .kind = entry->kind,
         .name = entry_name(entry),
-        .index = entry->vouched && !entry->confirming ? entry->index : 0,
+        .index = current && !entry->confirming ? entry->index : 0,
         .stale = entry->stale,
-        .answer_ms = first && !entry->stale ? MIRROR_FIRST_MS : 0,
+        .answer_ms = hurried && !entry->stale ? MIRROR_FIRST_MS : 0,
     };
 
     entry->asking =
@@ -176,14 +190,35 @@ static uint64_t entry_next_ms(struct mirror *mirror, struct mirror_entry *entry,
     return bucket_take(&entry->changes, &rate_changes, now_ms) ? now_ms : now_ms + LATER_MS;
 }
 
-/* Writes a response to the store. Logs a warning and returns false on failure. */
+static bool entries_evict(struct mirror *mirror, const struct mirror_entry *spared, size_t count);
+
+/* Writes a response to the store. Evicts other entries for as long as the store is full. */
+static int entry_put(struct mirror *mirror, struct mirror_entry *entry, uint64_t index,
+                     struct slice records, struct mirror_told *told, struct errmsg *err)
+{
+    int rc = mirror->indexes_void ? mirror_store_forget_indexes(mirror->options.store) : 0;
+
+    if (rc != 0) {
+        return rc;
+    }
+    mirror->indexes_void = false;
+    /* Each attempt repeats the whole write, so the number of evicted entries doubles. */
+    for (size_t count = 1;; count *= 2) {
+        rc = mirror_store_put(mirror->options.store, entry->kind, entry_name(entry), index, records,
+                              &entry->known, told, err);
+        if (rc != STORE_EFULL || !entries_evict(mirror, entry, count)) {
+            return rc;
+        }
+    }
+}
+
+/* Stores a response. Logs a warning and returns false on failure. */
 static bool entry_take(struct mirror *mirror, struct mirror_entry *entry, uint64_t index,
                        struct slice records, bool *news)
 {
     struct errmsg err = {""};
     struct mirror_told told = {.exists = entry->exists};
-    const int rc = mirror_store_put(mirror->options.store, entry->kind, entry_name(entry), index,
-                                    records, &entry->known, &told, &err);
+    const int rc = entry_put(mirror, entry, index, records, &told, &err);
 
     if (rc != 0) {
         log_write(
@@ -193,9 +228,26 @@ static bool entry_take(struct mirror *mirror, struct mirror_entry *entry, uint64
             err.text[0] != '\0' ? err.text : store_strerror(rc));
     }
     entry->exists = told.exists;
-    *news = told.news || entry->index == 0;
+    *news = told.news || !entry->vouched;
     mirror->version += rc == 0 && *news;
     return rc == 0;
+}
+
+/* Makes every entry due, and discards all that depends on the indexes of earlier responses. */
+static void entries_restart(struct mirror *mirror, uint64_t now_ms)
+{
+    mirror->indexes_void = true;
+    for (size_t i = 0; i < mirror->count; i++) {
+        struct mirror_entry *entry = &mirror->entries[i];
+
+        if (entry->used) {
+            entry_stop(mirror, entry);
+            buffer_deinit(&entry->known);
+            entry->vouched = false;
+            entry->failures = 0;
+            entry->due_ms = now_ms;
+        }
+    }
 }
 
 void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uint64_t index,
@@ -208,25 +260,30 @@ void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uin
     assert(place < MIRROR_ENTRIES_MAX);
     assert(entry->used && entry->asking);
     entry->asking = false;
-    /* Do not trust an empty stale response, because that server may have only just begun to replay
-     * its log. */
-    if (index == 0 || (entry->stale && records.size == 0)) {
+    /* Do not trust a stale response that is empty or older than the saved entry, because that
+     * server may have only just begun to replay its log. */
+    if (index == 0 || (entry->stale && (records.size == 0 || index < entry->index))) {
         entry_failed(mirror, entry, now_ms);
         return;
+    }
+    if (entry->vouched && index < entry->index) { /* The cluster was replaced or rebuilt. */
+        entries_restart(mirror, now_ms);
     }
     /* A blocking query that times out returns the same index, and then there is nothing to
      * store. */
     if ((!entry->vouched || index != entry->index) &&
         !entry_take(mirror, entry, index, records, &news)) {
         entry_failed(mirror, entry, now_ms);
+        entry->due_ms = now_ms + RETRY_UNUSABLE_MS;
         return;
     }
     entry->index = index;
     entry->failures = 0;
+    entry->saved = false;
     entry->vouched = !entry->stale;
     entry->good_ms = entry->stale ? 0 : now_ms;
     entry->due_ms = entry_next_ms(mirror, entry, news, now_ms);
-    if (first) {
+    if (first || mirror->release_ms != 0) {
         mirror->options.on_news(mirror->options.context);
     }
     confirm_done(mirror, entry, true);
@@ -247,6 +304,29 @@ static bool entry_drop(struct mirror *mirror, struct mirror_entry *entry)
     buffer_deinit(&entry->known);
     entry->used = false;
     confirm_done(mirror, entry, true);
+    return true;
+}
+
+/* Drops up to `count` fetched entries other than `spared`, the least recently queried first.
+ * Returns true if it dropped any. */
+static bool entries_evict(struct mirror *mirror, const struct mirror_entry *spared, size_t count)
+{
+    for (size_t dropped = 0; dropped < count; dropped++) {
+        struct mirror_entry *oldest = NULL;
+
+        for (size_t i = 0; i < mirror->count; i++) {
+            struct mirror_entry *entry = &mirror->entries[i];
+
+            if (entry->used && entry->index != 0 && entry != spared &&
+                (oldest == NULL ||
+                 entry_asked_ms(mirror, entry) < entry_asked_ms(mirror, oldest))) {
+                oldest = entry;
+            }
+        }
+        if (oldest == NULL || !entry_drop(mirror, oldest)) {
+            return dropped > 0;
+        }
+    }
     return true;
 }
 
@@ -341,10 +421,24 @@ void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind ki
 static bool entry_is_idle(const struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
 {
     const uint64_t asked_ms = entry_asked_ms(mirror, entry);
-    const uint64_t idle_ms = entry->index == 0 ? RETRY_MS_MAX : MIRROR_IDLE_MS;
+    const uint64_t idle_ms = entry->index == 0 ? UNANSWERED_MS : MIRROR_IDLE_MS;
 
-    return (entry->failures == 0 || entry->index == 0) && now_ms > asked_ms &&
+    return ((entry->vouched && entry->failures == 0) || entry->index == 0) && now_ms > asked_ms &&
            now_ms - asked_ms > idle_ms;
+}
+
+/* Lets DNS use the saved entries once the servers have had their time to respond. */
+static void entries_release(struct mirror *mirror, uint64_t now_ms)
+{
+    if (mirror->release_ms == 0 || now_ms < mirror->release_ms) {
+        return;
+    }
+    if (mirror_store_withhold(mirror->options.store, false) != 0) {
+        mirror->release_ms = now_ms + LATER_MS;
+        return;
+    }
+    mirror->release_ms = 0;
+    mirror->options.on_news(mirror->options.context);
 }
 
 uint64_t mirror_turn(struct mirror *mirror, uint64_t now_ms)
@@ -354,8 +448,12 @@ uint64_t mirror_turn(struct mirror *mirror, uint64_t now_ms)
     if (housekeeping) {
         mirror->housekeeping_ms = now_ms + HOUSEKEEPING_MS;
     }
+    entries_release(mirror, now_ms);
     uint64_t next_ms = mirror->housekeeping_ms;
 
+    if (mirror->release_ms != 0 && mirror->release_ms < next_ms) {
+        next_ms = mirror->release_ms;
+    }
     for (size_t i = 0; i < mirror->count; i++) {
         struct mirror_entry *entry = &mirror->entries[i];
         const bool due = entry->used && !entry->asking && entry->due_ms <= now_ms;
@@ -400,15 +498,8 @@ void mirror_confirm(struct mirror *mirror, uint64_t now_ms)
 
 void mirror_refresh(struct mirror *mirror, uint64_t now_ms)
 {
-    for (size_t i = 0; i < mirror->count; i++) {
-        struct mirror_entry *entry = &mirror->entries[i];
-
-        if (entry->used) {
-            entry_stop(mirror, entry);
-            entry->vouched = false;
-            entry_ask(mirror, entry, now_ms);
-        }
-    }
+    entries_restart(mirror, now_ms);
+    (void)mirror_turn(mirror, now_ms); /* The caller's next mirror_turn returns the time. */
 }
 
 uint64_t mirror_version(const struct mirror *mirror)
@@ -447,6 +538,20 @@ static void load_entry(void *context, enum dns_mirror_kind kind, struct slice na
     if (entry != NULL) {
         entry->index = index;
         entry->exists = exists;
+        entry->saved = true;
+    }
+}
+
+/* Withholds the saved entries. If the store refuses that, they are used at once. */
+static void load_withhold(struct mirror *mirror, uint64_t now_ms)
+{
+    struct store *store = mirror->options.store;
+    const bool withhold = mirror->count > 0 && mirror->options.withhold_ms > 0;
+
+    mirror->indexes_void = mirror_store_forget_indexes(store) != 0;
+    /* The earlier run may have saved the store while it was withholding entries itself. */
+    if (mirror_store_withhold(store, withhold) != 0 || withhold) {
+        mirror->release_ms = now_ms + mirror->options.withhold_ms;
     }
 }
 
@@ -467,6 +572,7 @@ int mirror_new(const struct mirror_options *options, uint64_t now_ms, struct mir
         free(mirror);
         return errmsg_set(err, rc, "failed to read the saved DNS mirror: %s", store_strerror(rc));
     }
+    load_withhold(mirror, now_ms);
     *out = mirror;
     return 0;
 }

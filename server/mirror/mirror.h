@@ -8,7 +8,11 @@
  *
  * Entries come from the leader (default consistency), so a server that has just started or is
  * partitioned cannot empty the mirror. There is one exception: while there is no leader, any server
- * may supply a name that is not mirrored yet, provided that the name exists.
+ * may supply a name that has not been fetched since the start, provided that the name exists and
+ * the response is not older than the saved entry.
+ *
+ * Saved entries may name a former primary. After a start, mirror_find therefore withholds each one
+ * until a server has confirmed it or `withhold_ms` has passed.
  *
  * This module does no network I/O and reads no clock. The caller supplies both, with times in
  * milliseconds of CLOCK_MONOTONIC. DNS threads may call only mirror_find. */
@@ -34,6 +38,8 @@ enum {
     /* Interval at which the table for reverse lookups is refreshed. */
     MIRROR_ADDRESSES_MS = 10 * 1000,
     MIRROR_FIRST_MS = 1000, /* How long the first fetch of an entry waits for the leader. */
+    /* How long after the start queries wait for a server before they get the saved data. */
+    MIRROR_WITHHOLD_MS = 2 * MIRROR_FIRST_MS,
 };
 
 enum mirror_error { MIRROR_EINVAL = -601 /* A server's response is invalid. */ };
@@ -49,6 +55,7 @@ struct mirror_fetch {
 
 struct mirror_options {
     struct store *store;
+    uint64_t withhold_ms; /* Normally MIRROR_WITHHOLD_MS; 0 releases saved entries at once. */
     void *context;
     /* Sends a request for the entry in slot `place`. Report its outcome with mirror_answered, but
      * not from within this call. Returns false if the request cannot be sent now. */
@@ -56,7 +63,7 @@ struct mirror_options {
     void (*cancel)(void *context, unsigned place);
     /* Returns when an entry was last queried; see dns_server_asked_s. */
     uint32_t (*asked_s)(void *context, enum dns_mirror_kind kind, struct slice name);
-    /* Called when an entry has been fetched for the first time; see dns_server_mirrored. */
+    /* Called when mirror_find may have begun to find an entry; see dns_server_mirrored. */
     void (*on_news)(void *context);
     /* Called when a mirror_confirm completes. */
     void (*on_confirmed)(void *context, bool good);
@@ -77,7 +84,8 @@ void mirror_free(struct mirror *mirror);
 bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
                  struct dns_mirrored *out);
 /* Adds an entry that a query is waiting for; the next mirror_turn fetches it. `name` is copied.
- * Does nothing if the name is too long or no entry can be evicted. */
+ * Does nothing if the name is too long, or while MIRROR_ABSENT_MAX entries await their first
+ * response. The caller therefore repeats the call for as long as the query waits. */
 void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind kind,
                  struct slice name);
 /* Reports the outcome of the fetch for slot `place`. `records` is the response, borrowed for the
@@ -91,8 +99,9 @@ uint64_t mirror_turn(struct mirror *mirror, uint64_t now_ms);
 /* Fetches from the leader every entry that was queried in the last few seconds, and then calls
  * on_confirmed, possibly before it returns. Only one confirmation may run at a time. */
 void mirror_confirm(struct mirror *mirror, uint64_t now_ms);
-/* Fetches all entries again. Call it when the servers' responses may have changed although the
- * index has not. */
+/* Fetches all entries again at once, without relying on the indexes of earlier responses. Call it
+ * when the token has changed, and whenever a connection to a server is established after there was
+ * none: that server may belong to a rebuilt cluster, whose indexes are unrelated. */
 void mirror_refresh(struct mirror *mirror, uint64_t now_ms);
 /* Returns a number that changes whenever the mirror's contents change. */
 uint64_t mirror_version(const struct mirror *mirror);

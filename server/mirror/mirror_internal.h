@@ -27,6 +27,13 @@ int mirror_store_put(struct store *store, enum dns_mirror_kind kind, struct slic
                      struct mirror_told *out, struct errmsg *err);
 /* Removes an entry, and any records that no other entry needs. */
 int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct slice name);
+/* Forgets the indexes by which responses are ordered, so that any later response counts as newer
+ * than what is stored. The caller must also empty every entry's `known`. Returns 0 or a store
+ * error. */
+int mirror_store_forget_indexes(struct store *store);
+/* Sets whether mirror_find hides the services and nodes that have had no response since
+ * mirror_store_forget_indexes. Returns 0 or a store error. */
+int mirror_store_withhold(struct store *store, bool withhold);
 /* Calls `visit` for each entry in the store. */
 int mirror_store_each(struct store *store,
                       void (*visit)(void *context, enum dns_mirror_kind kind, struct slice name,

@@ -28,7 +28,13 @@ enum { MARK_KEY_BYTES = sizeof(MARK_PREFIX) + MIRROR_NAME_BYTES_MAX };
 
 enum { NODE_KEY_BYTES = sizeof(NODE_PREFIX) + CATALOG_NAME_BYTES_MAX };
 
+/* This key exists in STORE_SETTING while saved entries are withheld. */
+#define WITHHOLD_KEY SLICE_LITERAL("withhold")
+
 /* --- marks --- */
+
+/* A mark's index after mirror_store_forget_indexes. No response has a lower one. */
+enum { MARK_INDEX_FORGOTTEN = 1 };
 
 struct mark {
     uint64_t index;
@@ -113,6 +119,12 @@ bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice 
     struct mark mark;
 
     if (mark_get(txn, kind, address ? MIRROR_ALL : name, &mark) != 0) {
+        return false;
+    }
+    /* Addresses are not withheld, because a reverse lookup that waits in vain goes to the
+     * recursors, whose negative response would be cached. */
+    if (!address && mark.index == MARK_INDEX_FORGOTTEN &&
+        store_get(txn, STORE_SETTING, WITHHOLD_KEY, &value) == 0) {
         return false;
     }
     if (address && (store_get(txn, STORE_SETTING, address_key(key, name), &value) != 0 ||
@@ -421,11 +433,14 @@ static int instance_is_lost(struct answer *answer, const struct catalog_registra
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-/* Filters the registration's checks. Keeps only the node-level checks if `of_node` is true, and
- * otherwise only the service checks. */
+/* Filters the registration's checks. Keeps the node-level checks if `of_node` is true, and the
+ * service checks if `of_service` is true. Removes their free text, which DNS does not need and
+ * which can be far larger than the rest. */
 static void registration_keep_checks(struct answer *answer,
-                                     struct catalog_registration *registration, bool of_node)
+                                     struct catalog_registration *registration, bool of_node,
+                                     bool of_service)
 {
+    struct buffer record = {0};
     struct reader it = reader_from(registration->checks);
     const uint32_t count = registration->check_count;
     struct catalog_check check;
@@ -435,11 +450,17 @@ static void registration_keep_checks(struct answer *answer,
     for (uint32_t i = 0; i < count; i++) {
         const struct slice bytes = reader_string(&it);
 
-        if (catalog_check_decode(bytes, &check) && (check.service_id.size == 0) == of_node) {
-            buffer_put_string(&answer->scratch, bytes);
+        if (catalog_check_decode(bytes, &check) &&
+            (check.service_id.size == 0 ? of_node : of_service)) {
+            check.output = check.notes = check.definition = SLICE_EMPTY;
+            buffer_clear(&record);
+            catalog_check_encode(&record, &check);
+            buffer_put_string(&answer->scratch, buffer_slice(&record));
+            answer->scratch.failed = answer->scratch.failed || record.failed;
             registration->check_count++;
         }
     }
+    buffer_deinit(&record);
     registration->checks = buffer_slice(&answer->scratch);
 }
 
@@ -462,12 +483,8 @@ static int answer_register(struct answer *answer, struct catalog_registration *r
     registration->node.id = SLICE_EMPTY;
     registration->address_optional = true;
     registration->skip_node_update = newer;
-    if (answer->service.size == 0) {
-        registration->has_service = false;
-        registration_keep_checks(answer, registration, true);
-    } else if (newer) {
-        registration_keep_checks(answer, registration, false);
-    }
+    registration->has_service = answer->service.size > 0;
+    registration_keep_checks(answer, registration, !newer, registration->has_service);
     if (answer->scratch.failed) {
         return STORE_ENOMEM;
     }
@@ -745,15 +762,8 @@ static int answer_apply(struct answer *answer, enum dns_mirror_kind kind, struct
         mark->exists = true;
         return answer_apply_addresses(answer);
     }
-    /* If the index has gone backwards, the cluster was replaced or rebuilt, and the saved node
-     * indexes are meaningless. */
     answer->before = before.index;
-    rc = 0;
-    if (before.index > answer->index) {
-        answer->known = (struct buffer){0};
-        rc = remove_all(&answer->txn, STORE_INDEX, SLICE_LITERAL(NODE_PREFIX));
-    }
-    rc = rc == 0 ? answer_register_all(answer, &first) : rc;
+    rc = answer_register_all(answer, &first);
     mark->exists = first.size > 0;
     if (rc == 0) {
         rc = answer_remove_checks(answer);
@@ -818,6 +828,46 @@ int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct sli
     }
     if (rc == 0) {
         rc = store_delete(&answer.txn, STORE_SETTING, mark_key(key, kind, name));
+    }
+    return answer_end(&answer, rc == STORE_ENOTFOUND ? 0 : rc);
+}
+
+static int mark_forget_index(struct store_txn *txn, struct slice key, struct slice value,
+                             void *context)
+{
+    struct mark mark;
+
+    (void)context;
+    if (!mark_decode(value, &mark)) {
+        return STORE_ECORRUPT;
+    }
+    mark.index = MARK_INDEX_FORGOTTEN;
+    return mark_put_at(txn, key, &mark);
+}
+
+int mirror_store_forget_indexes(struct store *store)
+{
+    struct answer answer = {.records = SLICE_EMPTY};
+    int rc = answer_begin(&answer, store);
+
+    if (rc == 0) {
+        rc = remove_all(&answer.txn, STORE_INDEX, SLICE_LITERAL(NODE_PREFIX));
+    }
+    if (rc == 0) {
+        rc = store_visit(&answer.txn, STORE_SETTING, SLICE_LITERAL(MARK_PREFIX), mark_forget_index,
+                         NULL);
+    }
+    return answer_end(&answer, rc);
+}
+
+int mirror_store_withhold(struct store *store, bool withhold)
+{
+    struct answer answer = {.records = SLICE_EMPTY};
+    int rc = answer_begin(&answer, store);
+
+    if (rc == 0) {
+        rc = withhold ? store_put(&answer.txn, STORE_SETTING, WITHHOLD_KEY, SLICE_LITERAL("1"))
+                      : store_delete(&answer.txn, STORE_SETTING, WITHHOLD_KEY);
     }
     return answer_end(&answer, rc == STORE_ENOTFOUND ? 0 : rc);
 }

@@ -120,6 +120,7 @@ static bool dns_fetch(void *context, unsigned place, const struct mirror_fetch *
     struct upstream_request request = {.method = "GET",
                                        .token = acl_secret_for(dns->acl, ACL_USE_DNS),
                                        .answer_ms = what->answer_ms,
+                                       .answer_bytes_max = STORE_BYTES,
                                        .repeatable = true};
 
     assert(fetch->call == NULL);
@@ -179,7 +180,7 @@ static void dns_want(void *context, enum dns_mirror_kind kind, struct slice name
     struct client_dns *dns = context;
 
     (void)pthread_mutex_lock(&dns->lock);
-    /* If the queue is full, the DNS client retries or times out. */
+    /* If the queue is full, the DNS thread repeats the request later. */
     if (dns->wants.size < WANTS_BYTES_MAX) {
         buffer_put_u8(&dns->wants, (uint8_t)kind);
         buffer_put_string(&dns->wants, name);
@@ -302,10 +303,15 @@ static void dns_load(struct client_dns *dns, const char *data_dir)
 
 /* Opens the store and the mirror. The store is kept in memory, because LMDB does not validate its
  * files and a damaged file could crash the process. */
-static int dns_open(struct client_dns *dns, const char *data_dir, struct errmsg *err)
+static int dns_open(struct client_dns *dns, const struct config *config, struct errmsg *err)
 {
+    const char *data_dir = config->data_dir;
+    /* Saved entries must be released before the queries that wait for them fail. */
+    const uint64_t most_ms = config->rpc_hold_timeout_ms / 2;
     const struct store_options options = {.bytes_max = STORE_BYTES};
-    struct mirror_options mirror = {.context = dns,
+    struct mirror_options mirror = {.withhold_ms =
+                                        most_ms < MIRROR_WITHHOLD_MS ? most_ms : MIRROR_WITHHOLD_MS,
+                                    .context = dns,
                                     .fetch = dns_fetch,
                                     .cancel = dns_cancel,
                                     .asked_s = dns_asked_s,
@@ -348,6 +354,11 @@ static int dns_open_handles(struct client_dns *dns, uv_loop_t *loop, struct errm
     return 0;
 }
 
+static void dns_on_connected(void *context)
+{
+    client_dns_refresh(context);
+}
+
 int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct client_dns **out,
                      struct errmsg *err)
 {
@@ -367,7 +378,7 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
     }
     (void)pthread_mutex_init(&dns->lock, NULL); /* cannot fail */
     *out = dns;
-    if (dns_open(dns, daemon->config->data_dir, err) != 0) {
+    if (dns_open(dns, daemon->config, err) != 0) {
         return -1;
     }
     dns->source = (struct dns_mirror){.context = dns,
@@ -384,6 +395,7 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
     if (daemon_dns_start(daemon, &source, &dns->dns, err) != 0) {
         return -1;
     }
+    upstream_watch(upstream, dns_on_connected, dns);
     dns_turn(dns);
     return 0;
 }
@@ -432,6 +444,7 @@ void client_dns_stop(struct client_dns *dns)
     if (dns == NULL) {
         return;
     }
+    upstream_watch(dns->upstream, NULL, NULL);
     daemon_dns_stop(dns->dns); /* Stop the DNS threads first, because they read the store. */
     dns->dns = NULL;
     if (dns->snapshots != NULL && dns->writer == NULL && dns->mirror != NULL &&

@@ -2,6 +2,8 @@
 keeps responding when all servers are down."""
 import json
 import os
+import shutil
+import socket
 import threading
 import time
 
@@ -100,6 +102,43 @@ def test_a_failover_is_seen_within_milliseconds(cluster, agent):
     delays.sort()
     print("ms until the new address is told: median %.1f, most %.1f" % (delays[20] * 1e3, delays[-1] * 1e3))
     assert delays[20] < 0.05
+
+
+def test_a_burst_of_new_names_is_answered(cluster, agent):
+    """The mirror fetches 64 new names at a time. The other queries must wait their turn instead of failing."""
+    names = ["burst%d" % number for number in range(100)]
+    for name in names:
+        register(cluster.servers[0], "burst", "10.6.0.1", name)
+    with socket.socket(type=socket.SOCK_DGRAM) as udp:
+        udp.settimeout(30)
+        queries = [dns.message.make_query(name + ".service.consul", "A").to_wire() for name in names]
+        agent.pause()  # All queries arrive together.
+        try:
+            for query in queries:
+                udp.sendto(query, (agent.address, DNS_PORT))
+        finally:
+            agent.resume()
+        codes = [dns.message.from_wire(udp.recv(4096)).rcode() for _ in names]
+    assert codes == [dns.rcode.NOERROR] * len(names)
+
+
+def test_it_follows_a_rebuilt_cluster():
+    """The new cluster's indexes are lower, so a blocking query that is resent there would wait for a minute."""
+    with Cluster(size=1, extra=PATIENT) as small:
+        server, agent = small.servers[0], small.start_agent()
+        wait_serving(agent)
+        for number in range(50):
+            server.store("filler", str(number))
+        register(server, "db1", "10.7.0.1")
+        wait_for("the first address", lambda: answers(agent, MASTER) == ["10.7.0.1"], 30)
+        server.kill()
+        for name in ("raft", "state", "snapshots"):
+            shutil.rmtree(os.path.join(server.data_dir, name), ignore_errors=True)
+        server.process = None
+        server.start()
+        small.wait_leader()
+        register(server, "db2", "10.7.0.2")
+        wait_for("the new address", lambda: answers(agent, MASTER) == ["10.7.0.2"], 30)
 
 
 def test_it_goes_on_without_servers(cluster, agent):

@@ -24,8 +24,9 @@ static struct dns_server *server;
 /* --- a mirror that the test fills by hand --- */
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-static char wants[256]; /* the requested entries, such as "service web, node db, " */
-static unsigned want_count;
+static char wants[32 * 1024]; /* the distinct requested entries, as in "service web, node db, " */
+static unsigned want_count;   /* the number of those entries */
+static unsigned repeat_count; /* the number of requests for entries that were listed already */
 
 static struct slice mirror_key(char out[300], enum dns_mirror_kind kind, struct slice name)
 {
@@ -50,19 +51,22 @@ static bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct
 
 static void mirror_want(void *context, enum dns_mirror_kind kind, struct slice name)
 {
-    char key[300];
+    char key[300 + 2];
 
     (void)context;
     (void)mirror_key(key, kind, name);
+    strcat(key, ", ");
     pthread_mutex_lock(&lock);
-    if (strlen(wants) + strlen(key) + 3 < sizeof(wants)) {
-        strcat(strcat(wants, key), ", ");
+    if (strstr(wants, key) != NULL) {
+        repeat_count++;
+    } else if (strlen(wants) + strlen(key) < sizeof(wants)) {
+        strcat(wants, key);
+        want_count++;
     }
-    want_count++;
     pthread_mutex_unlock(&lock);
 }
 
-/* Waits until the server has requested `count` entries in total. Compares the list with `expected`
+/* Waits until the server has requested `count` distinct entries. Compares the list with `expected`
  * unless that is NULL. */
 static void expect_wants(unsigned count, const char *expected)
 {
@@ -116,7 +120,7 @@ static void start(uint64_t wait_ms)
     int rc = -1;
 
     wants[0] = '\0';
-    want_count = 0;
+    want_count = repeat_count = 0;
     for (int tries = 0; rc != 0 && tries < START_TRIES; tries++) {
         rc = dns_server_start(&options, &server, &err);
     }
@@ -309,6 +313,28 @@ static void a_wait_has_an_end(void **state)
     (void)close(fd);
 }
 
+/* A busy mirror ignores a request, so a query must repeat it for as long as it waits. */
+static void a_waiting_query_repeats_its_request(void **state)
+{
+    unsigned repeats = 0;
+
+    (void)state;
+    start(WAIT_MS);
+    const int fd = client_open(SOCK_DGRAM);
+
+    ask(fd, SOCK_DGRAM, "late.service.consul A");
+    for (int i = 0; i < WAIT_MS / 10 && repeats < 2; i++) {
+        (void)poll(NULL, 0, 1);
+        pthread_mutex_lock(&lock);
+        repeats = repeat_count;
+        pthread_mutex_unlock(&lock);
+    }
+    assert_true(repeats >= 2);
+    mirror_fill(DNS_MIRROR_SERVICE, "late", "");
+    expect(fd, SOCK_DGRAM, NXDOMAIN);
+    (void)close(fd);
+}
+
 /* A single client may have only a limited number of waiting queries. Further queries fail
  * immediately. */
 static void what_waits_has_a_bound(void **state)
@@ -319,7 +345,7 @@ static void what_waits_has_a_bound(void **state)
     start(WAIT_MS);
     const int fd = client_open(SOCK_DGRAM);
 
-    for (unsigned i = 0; i < DNS_PARKED_PER_CLIENT_MAX; i++) {
+    for (unsigned i = 0; i < DNS_WAITERS_PER_CLIENT_MAX; i++) {
         (void)snprintf(question, sizeof(question), "random%u.service.consul A", i);
         ask(fd, SOCK_DGRAM, question);
         expect_wants(i + 1, NULL);
@@ -342,7 +368,7 @@ static void who_leaves_waits_no_more(void **state)
     assert_int_equal(setsockopt(leaver, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)), 0);
     (void)close(leaver);
     ask(fd, SOCK_DGRAM, "left.service.consul A");
-    expect_wants(2, NULL);
+    assert_true(is_silent(fd));
     mirror_fill(DNS_MIRROR_SERVICE, "left", "");
     expect(fd, SOCK_DGRAM, NXDOMAIN);
     (void)close(fd);
@@ -400,6 +426,7 @@ int main(void)
         TEST(a_node_is_known_by_its_id),
         TEST(addresses_have_the_names_that_the_owner_says),
         TEST(a_wait_has_an_end),
+        TEST(a_waiting_query_repeats_its_request),
         TEST(what_waits_has_a_bound),
         TEST(who_leaves_waits_no_more),
         TEST(each_question_counts_as_asking),

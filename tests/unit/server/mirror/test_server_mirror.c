@@ -27,7 +27,8 @@ static struct world {
     struct mirror *mirror;
     uint64_t now_ms;
     struct buffer out;
-    bool offline; /* every attempt to start a fetch fails */
+    struct slice output; /* the output of every check in a response */
+    bool offline;        /* every attempt to start a fetch fails */
     struct {
         bool used;
         char entry[300];
@@ -112,6 +113,7 @@ static void on_confirmed(void *context, bool good)
 static void start(void)
 {
     const struct mirror_options options = {.store = world.store,
+                                           .withhold_ms = MIRROR_WITHHOLD_MS,
                                            .fetch = on_fetch,
                                            .cancel = on_cancel,
                                            .asked_s = on_asked_s,
@@ -138,6 +140,7 @@ static void add_check(struct buffer *checks, struct catalog_registration *regist
                                       .node = registration->node.name,
                                       .id = of_node ? SLICE_LITERAL("alive") : slice_from_text(id),
                                       .status = slice_from_text(status),
+                                      .output = world.output,
                                       .service_id = of_node ? SLICE_EMPTY : slice_from_text(id),
                                   });
     buffer_put_string(checks, buffer_slice(&record));
@@ -332,6 +335,8 @@ static void run_command(char **words, size_t count)
     } else if (strcmp(words[0], "restart") == 0) {
         mirror_free(world.mirror);
         start();
+    } else if (strcmp(words[0], "refresh") == 0) {
+        mirror_refresh(world.mirror, world.now_ms);
     } else if (strcmp(words[0], "offline") == 0) {
         world.offline = true;
     } else if (strcmp(words[0], "online") == 0) {
@@ -536,12 +541,14 @@ static void without_servers_all_stays(void **state)
          "age\n"
          "> age 7205 s\n"
          "restart\n"
+         "elapse 2\n"
+         "> news\n"
          "show service web\n"
          "> service web: n1@1.1.1.1\n"
          "age\n"
          "> age not known\n"
          "online\n"
-         "elapse 8\n"
+         "elapse 1\n"
          "> ask service web\n" /* no index, as the data may have changed */
          "answer service web 10 n1@1.1.1.1/web\n"
          "> ask service web index=10\n"
@@ -608,6 +615,168 @@ static void another_cluster_is_believed(void **state)
          "> service web: n1@2.2.2.2\n");
 }
 
+/* After a reconnection, no index from before counts. Here the first response of the rebuilt cluster
+ * has a higher index than that entry had, but a lower one than another entry that shares the node
+ * and used to own the instance's ID. */
+static void a_refresh_forgets_all_indexes(void **state)
+{
+    (void)state;
+    tell("want service db\n"
+         "> ask service db for a second\n"
+         "answer service db 5 n1@1.1.1.1/db\n"
+         "> news\n"
+         "> ask service db index=5\n"
+         "want service web\n"
+         "> ask service web for a second\n"
+         "answer service web 1000 n1@1.1.1.2/web#id~critical\n"
+         "> news\n"
+         "> ask service web index=1000\n"
+         "refresh\n"
+         "> cancel service db\n"
+         "> cancel service web\n"
+         "> ask service db\n"
+         "> ask service web\n"
+         "answer service db 7 n1@1.1.1.1/db n1@1.1.1.1/db#id\n"
+         "> ask service db index=7\n"
+         "answer service web 8\n"
+         "> ask service web index=8\n"
+         "show service db\n"
+         "> service db: n1@1.1.1.1 n1@1.1.1.1\n");
+}
+
+/* However long the servers have failed, the next attempt follows within a second and does not
+ * block. */
+static void retries_stay_frequent(void **state)
+{
+    (void)state;
+    tell("want service web\n"
+         "> ask service web for a second\n"
+         "answer service web 10 n1@1.1.1.1/web\n"
+         "> news\n"
+         "> ask service web index=10\n");
+    for (int i = 0; i < 10; i++) {
+        tell("fail service web\n"
+             "elapse 1\n"
+             "> ask service web\n");
+    }
+}
+
+/* A saved entry may name a former primary. It is used only after the servers had time to respond.
+ */
+static void saved_entries_wait_for_a_server(void **state)
+{
+    (void)state;
+    tell("want service web\n"
+         "> ask service web for a second\n"
+         "answer service web 10 n1@1.1.1.1/web\n"
+         "> news\n"
+         "> ask service web index=10\n"
+         "want service db\n"
+         "> ask service db for a second\n"
+         "answer service db 10 n1@1.1.1.1/db\n"
+         "> news\n"
+         "> ask service db index=10\n"
+         "restart\n"
+         "> cancel service web\n"
+         "> cancel service db\n"
+         "> ask service db for a second\n"
+         "> ask service web for a second\n"
+         "show service db\n"
+         "> service db: unknown\n"
+         "answer service db 20 n2@2.2.2.2/db\n"
+         "> news\n"
+         "> ask service db index=20\n"
+         "show service db\n"
+         "> service db: n2@2.2.2.2\n"
+         "fail service web\n"
+         "> ask service web of any server\n"
+         "answer service web 9 n9@9.9.9.9/web\n" /* older than the saved entry */
+         "elapse 1\n"
+         "> ask service web\n"
+         "show service web\n"
+         "> service web: unknown\n"
+         "elapse 1\n"
+         "> news\n"
+         "show service web\n"
+         "> service web: n1@1.1.1.1\n"
+         "fail service web\n"
+         "> ask service web of any server\n"
+         "answer service web 11 n2@2.2.2.2/web\n"
+         "> ask service web\n"
+         "show service web\n"
+         "> service web: n2@2.2.2.2\n");
+}
+
+/* Replaces the store with one of 1 MiB. */
+static void start_small(void)
+{
+    bool wiped;
+
+    mirror_free(world.mirror);
+    store_close(world.store);
+    assert_int_equal(
+        store_open(&(struct store_options){.bytes_max = 1 << 20}, &world.store, &wiped, NULL), 0);
+    start();
+}
+
+static bool is_mirrored(unsigned number)
+{
+    struct store_txn txn;
+    struct dns_mirrored found;
+    char name[16];
+
+    (void)snprintf(name, sizeof(name), "s%u", number);
+    assert_int_equal(store_read_begin(world.store, &txn), 0);
+    const bool mirrored = mirror_find(&txn, DNS_MIRROR_SERVICE, slice_from_text(name), &found);
+
+    store_read_end(&txn);
+    return mirrored;
+}
+
+/* Mirrors the service "s<number>" with 100 instances, one second after the previous one. */
+static void mirror_large_service(unsigned number)
+{
+    char texts[100][64], *records[100], entry[32];
+
+    for (unsigned i = 0; i < 100; i++) {
+        (void)snprintf(texts[i], sizeof(texts[i]), "n%u@1.1.1.1/s%u!passing", i, number);
+        records[i] = texts[i];
+    }
+    (void)snprintf(entry, sizeof(entry), "service s%u", number);
+    mirror_want(world.mirror, world.now_ms, DNS_MIRROR_SERVICE,
+                slice_from_text(entry + strlen("service ")));
+    elapse(1000);
+    answer(entry, 10, records, 100);
+    assert_true(is_mirrored(number));
+}
+
+static void a_full_store_evicts_the_least_recently_queried(void **state)
+{
+    (void)state;
+    start_small();
+    for (unsigned number = 0; number < 60; number++) {
+        note_asked("service s0");
+        mirror_large_service(number);
+    }
+    assert_true(is_mirrored(0));
+    assert_false(is_mirrored(1));
+    assert_true(is_mirrored(58));
+}
+
+static void check_output_takes_no_space(void **state)
+{
+    static char output[4096];
+
+    (void)state;
+    start_small();
+    memset(output, 'x', sizeof(output));
+    world.output = slice_from(output, sizeof(output));
+    for (unsigned number = 0; number < 5; number++) {
+        mirror_large_service(number);
+    }
+    assert_true(is_mirrored(0));
+}
+
 static void an_answer_that_is_none_changes_nothing(void **state)
 {
     (void)state;
@@ -619,8 +788,8 @@ static void an_answer_that_is_none_changes_nothing(void **state)
          "answer service web 11 n2@2.2.2.2/web garbage\n"
          "show service web\n"
          "> service web: n1@1.1.1.1\n"
-         "elapse 1\n"
-         "> ask service web index=10\n"
+         "elapse 8\n"
+         "> ask service web\n"
          "answer service web 11 n2@2.2.2.2/other\n"
          "show service web\n"
          "> service web: n1@1.1.1.1\n");
@@ -994,6 +1163,11 @@ int main(void)
         TEST(what_nobody_asks_for_is_dropped),
         TEST(what_is_no_news_costs_no_patience),
         TEST(another_cluster_is_believed),
+        TEST(a_refresh_forgets_all_indexes),
+        TEST(retries_stay_frequent),
+        TEST(saved_entries_wait_for_a_server),
+        TEST(a_full_store_evicts_the_least_recently_queried),
+        TEST(check_output_takes_no_space),
         TEST(an_answer_that_is_none_changes_nothing),
         TEST(the_leader_confirms_what_is_asked_for),
         TEST(addresses_have_names),

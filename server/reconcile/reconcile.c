@@ -120,6 +120,39 @@ static void reconcile_on_difference(void *context, enum catalog_member_status st
     buffer_deinit(&reporters);
 }
 
+/* --- looking for unknown members --- */
+
+static void reconcile_on_sought(void *context, const char *failure)
+{
+    (void)context;
+    (void)failure; /* If the join succeeded, the node is now a member. Nothing else needs doing. */
+}
+
+/* Tries to join the address of a catalog node that gossip does not know, as happens when all
+ * servers have been replaced. Each comparison tries only a few addresses, because one successful
+ * join reveals all other members. */
+static void reconcile_seek(void *context, struct slice address)
+{
+    struct reconcile *reconcile = context;
+    char text[64];
+
+    if (reconcile->seen++ >= reconcile->sought &&
+        reconcile->seen <= reconcile->sought + RECONCILE_SEEK_MAX &&
+        slice_copy_text(address, text, sizeof(text))) {
+        membership_join(reconcile->options.membership, text, reconcile_on_sought, NULL);
+    }
+}
+
+/* Makes the next comparison try the next few addresses. */
+static void reconcile_seek_end(struct reconcile *reconcile)
+{
+    reconcile->sought += RECONCILE_SEEK_MAX;
+    if (reconcile->sought >= reconcile->seen) {
+        reconcile->sought = 0;
+    }
+    reconcile->seen = 0;
+}
+
 /* --- this server's failure reports --- */
 
 static int reconcile_compare_ids(const void *left, const void *right)
@@ -127,7 +160,80 @@ static int reconcile_compare_ids(const void *left, const void *right)
     return memcmp(left, right, UUID_BYTES);
 }
 
-static void reconcile_report_failures(const struct reconcile *reconcile)
+/* Sorts the ids and removes duplicates, as a failure report requires. */
+static void reconcile_sort_ids(struct buffer *ids)
+{
+    size_t size = UUID_BYTES;
+
+    if (ids->size == 0) {
+        return;
+    }
+    qsort(ids->data, ids->size / UUID_BYTES, UUID_BYTES, reconcile_compare_ids);
+    for (size_t at = UUID_BYTES; at < ids->size; at += UUID_BYTES) {
+        if (reconcile_compare_ids(ids->data + size - UUID_BYTES, ids->data + at) != 0) {
+            memmove(ids->data + size, ids->data + at, UUID_BYTES);
+            size += UUID_BYTES;
+        }
+    }
+    ids->size = size;
+}
+
+static bool reconcile_knows(void *context, const struct uuid *id)
+{
+    const struct reconcile *reconcile = context;
+
+    return membership_find(reconcile->options.membership, id) != NULL;
+}
+
+/* Returns whether gossip sees the leader as alive. This server then learns of all live members that
+ * the leader knows. Otherwise an unknown member proves nothing: this server may have been restarted
+ * with a wrong gossip key, for example. */
+static bool reconcile_hears_leader(const struct reconcile *reconcile)
+{
+    struct replica_peer peers[REPLICA_HEALTH_MAX];
+    const size_t count = replica_peers(reconcile->options.replica, peers, REPLICA_HEALTH_MAX);
+
+    for (size_t i = 0; i < count; i++) {
+        struct uuid id;
+
+        if (peers[i].leader && uuid_parse(slice_from_text(peers[i].id), &id)) {
+            const struct member *member = membership_find(reconcile->options.membership, &id);
+
+            return member != NULL && member->status == MEMBER_ALIVE;
+        }
+    }
+    return false;
+}
+
+/* Adds the catalog nodes that gossip has not known for a long time to `ids`. */
+static void reconcile_add_orphans(struct reconcile *reconcile, uint64_t now_ms, struct buffer *ids)
+{
+    /* The leader looks for orphans in its comparison. */
+    const bool seeks = !replica_is_leader(reconcile->options.replica);
+    const struct reconcile_survey survey = {.now_ms = now_ms,
+                                            .orphans = &reconcile->surveyed,
+                                            .context = reconcile,
+                                            .knows = reconcile_knows,
+                                            .seek = seeks ? reconcile_seek : NULL};
+    struct store_txn txn;
+
+    if (!reconcile_hears_leader(reconcile)) {
+        reconcile_orphans_deinit(&reconcile->surveyed);
+        return;
+    }
+    if (store_read_begin(reconcile->options.store, &txn) != STORE_OK) {
+        return; /* The timer tries again. */
+    }
+    const uint64_t due_ms = reconcile_survey(&txn, &survey, ids);
+
+    store_read_end(&txn);
+    reconcile->wake_ms = due_ms < reconcile->wake_ms ? due_ms : reconcile->wake_ms;
+    if (seeks) {
+        reconcile_seek_end(reconcile);
+    }
+}
+
+static void reconcile_report_failures(struct reconcile *reconcile, uint64_t now_ms)
 {
     const struct membership *membership = reconcile->options.membership;
     struct buffer ids = {0};
@@ -139,10 +245,9 @@ static void reconcile_report_failures(const struct reconcile *reconcile)
             buffer_append(&ids, member->id.bytes, UUID_BYTES);
         }
     }
-    if (ids.size > 0) {
-        qsort(ids.data, ids.size / UUID_BYTES, UUID_BYTES, reconcile_compare_ids);
-    }
+    reconcile_add_orphans(reconcile, now_ms, &ids);
     if (!ids.failed) {
+        reconcile_sort_ids(&ids);
         replica_report_failures(reconcile->options.replica, buffer_slice(&ids));
     }
     buffer_deinit(&ids);
@@ -195,27 +300,6 @@ static void reconcile_judge_member(struct reconcile *reconcile, const struct mem
     }
 }
 
-static void reconcile_on_sought(void *context, const char *failure)
-{
-    (void)context;
-    (void)failure; /* If the join succeeded, the node is now a member. Nothing else needs doing. */
-}
-
-/* Tries to join the address of a catalog node that gossip does not know, as happens when all
- * servers have been replaced. Each comparison tries only a few addresses, because one successful
- * join reveals all other members. */
-static void reconcile_seek(void *context, struct slice address)
-{
-    struct reconcile *reconcile = context;
-    char text[64];
-
-    if (reconcile->seen++ >= reconcile->sought &&
-        reconcile->seen <= reconcile->sought + RECONCILE_SEEK_MAX &&
-        slice_copy_text(address, text, sizeof(text))) {
-        membership_join(reconcile->options.membership, text, reconcile_on_sought, NULL);
-    }
-}
-
 static bool reconcile_compare_view(struct reconcile *reconcile, struct store_txn *txn,
                                    struct reconcile_view *view)
 {
@@ -230,13 +314,9 @@ static bool reconcile_compare_view(struct reconcile *reconcile, struct store_txn
     for (size_t i = 0; i < view->server_count; i++) {
         server_ids[i] = slice_from_text(peers[i].id);
     }
-    reconcile->seen = 0;
     const bool whole = reconcile_compare(txn, view, &findings);
 
-    reconcile->sought += RECONCILE_SEEK_MAX;
-    if (reconcile->sought >= reconcile->seen) {
-        reconcile->sought = 0;
-    }
+    reconcile_seek_end(reconcile);
     return whole;
 }
 
@@ -307,7 +387,8 @@ static void reconcile_all(struct reconcile *reconcile)
     struct store_txn txn;
 
     reconcile->wake_ms = now_ms + RECONCILE_MS;
-    reconcile_report_failures(reconcile);
+    reconcile_report_failures(reconcile, now_ms);
+    reconcile->rest_ms = now_ms + RECONCILE_SHARE * (uv_hrtime() - start_ns) / 1000000;
     if (!reconcile_may_compare(reconcile, now_ms) ||
         store_read_begin(reconcile->options.store, &txn) != STORE_OK) {
         return; /* The timer tries again. */
@@ -380,5 +461,6 @@ void reconcile_stop(struct reconcile *reconcile)
     reconcile->proposals = NULL;
     reconcile->running = false;
     reconcile_orphans_deinit(&reconcile->orphans);
+    reconcile_orphans_deinit(&reconcile->surveyed);
     uv_close((uv_handle_t *)&reconcile->timer, NULL);
 }

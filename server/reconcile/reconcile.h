@@ -54,7 +54,8 @@ struct reconcile {
     uint64_t leader_since_ms; /* 0 if this server is not the leader */
     uint64_t rest_ms;         /* earliest time of the next comparison */
     uint64_t wake_ms; /* when the next comparison is due, for example because a grace period ends */
-    struct reconcile_orphans orphans;
+    struct reconcile_orphans orphans;  /* counted from this leader's election */
+    struct reconcile_orphans surveyed; /* for the failure report, on every server */
     size_t sought; /* Number of orphan nodes, in catalog order, whose addresses have been tried. */
     size_t seen;   /* number of orphan nodes offered for a join in the current comparison */
 };

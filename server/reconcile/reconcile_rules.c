@@ -40,10 +40,7 @@ struct reconcile_verdict reconcile_judge(const struct reconcile_evidence *eviden
             evidence, evidence->gossip_status == RECONCILE_FAILED ? evidence->since_ms : 0);
     } else if (evidence->gossip_status == RECONCILE_ALIVE) {
         verdict.status = CATALOG_MEMBER_ALIVE;
-        if (evidence->unsynced && evidence->since_ms < RECONCILE_UNSYNCED_MS) {
-            verdict.unsynced = true;
-            verdict.until_ms = RECONCILE_UNSYNCED_MS - evidence->since_ms;
-        }
+        verdict.unsynced = evidence->unsynced;
     }
     return verdict;
 }
@@ -248,10 +245,10 @@ static int reconcile_compare_orphans(const void *left, const void *right)
 
 /* Records the node as an orphan and returns for how long it has been one. The time starts at the
  * first comparison that finds it. */
-static uint64_t reconcile_missed_ms(const struct reconcile_view *view, struct slice id)
+static uint64_t reconcile_missed_ms(struct reconcile_orphans *orphans, struct slice id,
+                                    uint64_t now_ms)
 {
-    struct reconcile_orphans *orphans = view->orphans;
-    struct reconcile_orphan orphan = {reconcile_hash(id), view->now_ms};
+    struct reconcile_orphan orphan = {reconcile_hash(id), now_ms};
     const struct reconcile_orphan *known =
         orphans->known.size == 0
             ? NULL
@@ -262,7 +259,7 @@ static uint64_t reconcile_missed_ms(const struct reconcile_view *view, struct sl
         orphan.since_ms = known->since_ms;
     }
     buffer_append(&orphans->next, &orphan, sizeof(orphan));
-    return view->now_ms - orphan.since_ms;
+    return now_ms - orphan.since_ms;
 }
 
 /* Ends a comparison. Orphans that it did not find again are forgotten. */
@@ -306,7 +303,7 @@ static enum catalog_member_status reconcile_missed(const struct reconcile_compar
                                                    const struct catalog_node *node)
 {
     const struct reconcile_view *view = comparison->view;
-    const uint64_t missed_ms = reconcile_missed_ms(view, node->id);
+    const uint64_t missed_ms = reconcile_missed_ms(view->orphans, node->id, view->now_ms);
 
     if (missed_ms < RECONCILE_UNSEEN_MS) {
         if (comparison->findings->seek != NULL) {
@@ -401,4 +398,48 @@ bool reconcile_compare(struct store_txn *txn, const struct reconcile_view *view,
     free(comparison.by_id.slots);
     free(comparison.living.slots);
     return comparison.said < RECONCILE_SAID_MAX;
+}
+
+/* --- failure reports about orphan nodes --- */
+
+uint64_t reconcile_survey(struct store_txn *txn, const struct reconcile_survey *survey,
+                          struct buffer *ids)
+{
+    struct catalog_scan scan;
+    struct catalog_node node;
+    uint64_t due_ms = UINT64_MAX;
+    size_t reported = 0;
+
+    if (catalog_nodes_begin(&scan, txn) != STORE_OK) {
+        return due_ms;
+    }
+    while (catalog_nodes_next(&scan, &node) == STORE_OK) {
+        struct catalog_check check;
+        struct uuid id;
+
+        if (!uuid_parse(node.id, &id) || survey->knows(survey->context, &id) ||
+            catalog_check_get(txn, node.name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check) !=
+                STORE_OK) {
+            continue;
+        }
+        const uint64_t missed_ms = reconcile_missed_ms(survey->orphans, node.id, survey->now_ms);
+
+        if (missed_ms >= RECONCILE_UNSEEN_MS) {
+            if (reported++ < RECONCILE_REPORTED_MAX) {
+                buffer_append(ids, id.bytes, UUID_BYTES);
+            }
+            continue;
+        }
+        const bool seeks = missed_ms >= RECONCILE_SEEK_AFTER_MS;
+        const uint64_t next_ms =
+            survey->now_ms - missed_ms + (seeks ? RECONCILE_UNSEEN_MS : RECONCILE_SEEK_AFTER_MS);
+
+        due_ms = next_ms < due_ms ? next_ms : due_ms;
+        if (seeks && survey->seek != NULL) {
+            survey->seek(survey->context, node.address);
+        }
+    }
+    catalog_scan_end(&scan);
+    reconcile_orphans_turn(survey->orphans);
+    return due_ms;
 }

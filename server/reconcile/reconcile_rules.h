@@ -12,13 +12,17 @@
 #include "kv/store.h"
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
+#include "kv/util/uuid.h"
 #include "server/state/catalog_write.h"
 
 enum {
-    /* How long a returning member stays critical while it waits for its agent to sync. */
-    RECONCILE_UNSYNCED_MS = 60 * 1000,
     /* A node that gossip does not know counts as failed after this time. */
     RECONCILE_UNSEEN_MS = 30 * 1000,
+    /* A follower tries to join a node that its gossip has not known for this long. A new member
+     * normally becomes known sooner. */
+    RECONCILE_SEEK_AFTER_MS = 5 * 1000,
+    /* Maximum number of nodes unknown to gossip in one server's failure report. */
+    RECONCILE_REPORTED_MAX = 16384,
     /* A node that gossip does not know counts as gone after this time. */
     RECONCILE_FORGET_MS = 3600 * 1000,
     /* Maximum number of catalog changes that the leader proposes per comparison. */
@@ -103,5 +107,27 @@ struct reconcile_findings {
  * compare again after applying them. */
 bool reconcile_compare(struct store_txn *txn, const struct reconcile_view *view,
                        const struct reconcile_findings *findings);
+
+/* --- failure reports about orphan nodes --- */
+
+/* The input of reconcile_survey(). The arguments of the callbacks are borrowed for the call. */
+struct reconcile_survey {
+    uint64_t now_ms;
+    struct reconcile_orphans *orphans; /* must not be shared with a reconcile_view */
+    void *context;
+    /* Returns whether this server's gossip has a member with this id, in any status. */
+    bool (*knows)(void *context, const struct uuid *id);
+    void (*seek)(void *context, struct slice address); /* as in reconcile_findings; may be NULL */
+};
+
+/* Appends to `ids` the 16-byte id of each catalog node that this server's gossip has not known for
+ * RECONCILE_UNSEEN_MS, in no particular order. The server must report these nodes as failed. A
+ * restarted server never hears of a member that is already dead, so a majority of such servers
+ * would otherwise never confirm the failure.
+ *
+ * Returns the time at which the next orphan is due to be joined or reported, or UINT64_MAX. Read
+ * errors shorten the list, and lack of memory sets ids->failed. */
+uint64_t reconcile_survey(struct store_txn *txn, const struct reconcile_survey *survey,
+                          struct buffer *ids);
 
 #endif

@@ -666,9 +666,7 @@ static void fleet_check_returned(const struct fleet *fleet, const struct fleet_m
 {
     sim_require(&fleet->sim,
                 !machine->up || !machine->unsynced || !machine->held_back ||
-                    fleet->sim.now_ms <= fleet->excused_ms ||
-                    fleet->sim.now_ms - machine->up_ms >= RECONCILE_UNSYNCED_MS ||
-                    fleet_is_critical(fleet, machine),
+                    fleet->sim.now_ms <= fleet->excused_ms || fleet_is_critical(fleet, machine),
                 "%s is named before its agent has said what it runs", machine->name);
 }
 

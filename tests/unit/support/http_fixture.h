@@ -56,6 +56,7 @@ struct replica {
     struct session_timers *timers;
     enum replica_error failure;  /* if not REPLICA_OK, requests fail with this error */
     const char *operate_failure; /* the error that replica_operate reports instead of `failure` */
+    struct uuid leader_id;       /* if set, replica_peers lists this server as the leader */
     struct replica_health health;
     bool health_is_garbled;
     /* If set, proposals stay pending until the test calls fake_turn, and reads are queued in
@@ -351,10 +352,13 @@ void replica_leader_address(const struct replica *replica, char *out, size_t out
 
 size_t replica_peers(const struct replica *replica, struct replica_peer *out, size_t out_max)
 {
-    (void)replica;
     if (out_max > 0) {
         memset(out, 0, sizeof(*out));
         strcpy(out->address, "127.0.0.1:8300");
+        out->leader = !uuid_is_zero(&replica->leader_id);
+        if (out->leader) {
+            uuid_format(&replica->leader_id, out->id);
+        }
     }
     return 1;
 }

@@ -354,6 +354,54 @@ static void unknown_members_are_looked_for_at_their_address(void **state)
     assert_string_equal(fixture->membership.joined, "10.0.0.2");
 }
 
+/* Makes the orphans older. Each is a hash followed by the time since which it has been missing. */
+static void age_orphans(struct reconcile_orphans *orphans, uint64_t ms)
+{
+    uint64_t *words = (uint64_t *)(void *)orphans->known.data;
+
+    for (size_t i = 1; i < orphans->known.size / sizeof(*words); i += 2) {
+        words[i] -= ms;
+    }
+}
+
+/* Regression test: restarted servers never hear of a member that is already dead. If the leader did
+ * know it, no majority ever reported it, and its node kept passing. */
+static void a_follower_reports_a_node_that_gossip_does_not_know(void **state)
+{
+    struct fixture *fixture = *state;
+
+    look_at_servers(fixture);
+    fixture->http.replica.failure = REPLICA_ENOLEADER; /* This server becomes a follower. */
+    fixture->http.replica.leader_id = fixture->membership.members[0].id;
+    fixture->membership.count = 1;
+    look_at_servers(fixture);
+    assert_int_equal(failed_ids.size, 0);
+
+    age_orphans(&fixture->reconcile.surveyed, RECONCILE_SEEK_AFTER_MS);
+    look_at_servers(fixture);
+    assert_string_equal(fixture->membership.joined, "10.0.0.2");
+    assert_int_equal(failed_ids.size, 0);
+
+    age_orphans(&fixture->reconcile.surveyed, RECONCILE_UNSEEN_MS);
+    look_at_servers(fixture);
+    assert_int_equal(failed_ids.size, UUID_BYTES);
+    assert_memory_equal(failed_ids.data, fixture->membership.members[1].id.bytes, UUID_BYTES);
+
+    /* The report ends when the member appears, and the time starts again if it is forgotten. */
+    fixture->membership.count = 2;
+    look_at_servers(fixture);
+    assert_int_equal(failed_ids.size, 0);
+    fixture->membership.count = 1;
+    look_at_servers(fixture);
+    assert_int_equal(failed_ids.size, 0);
+
+    /* A server whose gossip does not even know the leader reports nobody. */
+    fixture->http.replica.leader_id = fixture->membership.members[1].id;
+    age_orphans(&fixture->reconcile.surveyed, RECONCILE_UNSEEN_MS);
+    look_at_servers(fixture);
+    assert_int_equal(failed_ids.size, 0);
+}
+
 static void members_are_judged_by_what_is_known(void **state)
 {
     static const struct {
@@ -394,8 +442,10 @@ static void members_are_judged_by_what_is_known(void **state)
          {FAILED, false, NEVER}},
         {"it is back, and has yet to say what it runs",
          {RECONCILE_ALIVE, S, 0, 3, true, 0, false},
-         {ALIVE, true, 59 * S}},
-        {"and never does", {RECONCILE_ALIVE, MINUTE, 0, 3, true, 0, false}, {ALIVE, false, NEVER}},
+         {ALIVE, true, NEVER}},
+        {"and never does",
+         {RECONCILE_ALIVE, 600 * MINUTE, 0, 3, true, 0, false},
+         {ALIVE, true, NEVER}},
         {"it left",
          {RECONCILE_LEFT, 0, 3, 3, false, 0, false},
          {CATALOG_MEMBER_GONE, false, NEVER}},
@@ -440,6 +490,7 @@ int main(void)
         TEST(a_node_stays_while_its_member_may_yet_be_heard),
         TEST(a_server_of_the_configuration_never_goes),
         TEST(unknown_members_are_looked_for_at_their_address),
+        TEST(a_follower_reports_a_node_that_gossip_does_not_know),
         cmocka_unit_test(members_are_judged_by_what_is_known),
         TEST(answers_may_come_after_it_was_stopped),
     };

@@ -9,6 +9,7 @@
 #include "server/agent/agent.h"
 #include "server/base/json.h"
 #include "server/base/json_decode.h"
+#include "server/check/script.h"
 #include "server/config/metadata.h"
 #include "server/json/catalog_json.h"
 
@@ -252,6 +253,9 @@ int agent_definition_check_type(const struct agent_check_definition *check,
         problem = "TTL must be > 0 for TTL checks";
     } else if (check->output_bytes_max < 0) {
         problem = "MaxOutputMaxSize must be positive";
+    } else if (json_array_size(check->args) > SCRIPT_ARGS_MAX) {
+        return errmsg_set(err, AGENT_EINVAL, "Invalid check: Args has %zu elements (limit: %d)",
+                          json_array_size(check->args), SCRIPT_ARGS_MAX);
     }
     if (problem != NULL) {
         return errmsg_set(err, AGENT_EINVAL, "Invalid check: %s", problem);
@@ -368,8 +372,8 @@ int agent_definition_check_service(const struct agent_service_definition *servic
 json_t *agent_definition_copy_without(const json_t *json, const char *const *names)
 {
     size_t count = 0;
-    json_t *copy = json_object();
     const char **keys = catalog_json_sorted_keys(json, &count);
+    json_t *copy = count == json_object_size(json) ? json_object() : NULL;
 
     for (size_t i = 0; copy != NULL && i < count; i++) {
         bool keep = true;

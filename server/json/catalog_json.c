@@ -289,6 +289,7 @@ struct strings catalog_json_pack_map(struct buffer *buffer, const json_t *object
     const char **keys = catalog_json_sorted_keys(object, &count);
 
     buffer_clear(buffer);
+    buffer->failed = count != json_object_size(object);
     for (size_t i = 0; i < count; i++) {
         const json_t *value = json_object_get(object, keys[i]);
         strings_pack_add(buffer, slice_from_text(keys[i]));

@@ -48,7 +48,7 @@ void catalog_json_map(struct buffer *out, struct strings pairs);
 struct strings catalog_json_pack_list(struct buffer *buffer, const json_t *list);
 /* Packs a JSON object of strings into `buffer` as key/value pairs sorted by key, replacing its
  * content. The result points into `buffer`. Returns STRINGS_NULL if `object` is NULL. Sets
- * `buffer->failed` if the buffer cannot grow. */
+ * `buffer->failed` if memory runs out. */
 struct strings catalog_json_pack_map(struct buffer *buffer, const json_t *object);
 /* Returns the object's keys in byte order and stores their number in `count`. The caller frees the
  * array. The keys belong to the object and are valid until it changes. Returns NULL with a count of

@@ -213,7 +213,7 @@ struct strings service_json_pack_addresses(struct buffer *buffer,
     struct service_json_address *list = calloc(count + OWN_COUNT_MAX, sizeof(*list));
 
     buffer_clear(buffer);
-    buffer->failed = list == NULL;
+    buffer->failed = list == NULL || count != json_object_size(service->tagged_addresses);
     for (size_t i = 0; list != NULL && i < count; i++) {
         struct errmsg ignored; /* service_json_check() has already validated the value. */
 

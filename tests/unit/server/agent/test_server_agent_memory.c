@@ -1,0 +1,52 @@
+/* Tests that a failed allocation is reported when a definition is copied or packed. */
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdlib.h>
+
+#include <cmocka.h>
+
+#include "server/agent/agent_definition.h"
+
+static bool malloc_fails;
+
+/* Compile the module here, so that only its own allocations fail. */
+#define malloc(size) (malloc_fails ? NULL : malloc(size))
+#include "server/json/catalog_json.c" /* NOLINT(bugprone-suspicious-include) */
+#undef malloc
+
+/* Regression test: without memory for the sorted keys, an object counted as empty. */
+static void an_object_is_never_silently_emptied(void **state)
+{
+    static const char *const none[] = {NULL};
+    json_t *meta = json_pack("{s:s}", "k", "v");
+    json_t *addresses = json_pack("{s:{s:s}}", "lan", "Address", "10.0.0.1");
+    const struct service_json service = {.tagged_addresses = addresses};
+
+    (void)state;
+    for (int fails = 0; fails < 2; fails++) {
+        struct buffer packed = {0};
+
+        malloc_fails = fails == 1;
+        json_t *copy = agent_definition_copy_without(meta, none);
+
+        assert_true(malloc_fails ? copy == NULL : json_equal(copy, meta));
+        json_decref(copy);
+        (void)catalog_json_pack_map(&packed, meta);
+        assert_int_equal(packed.failed, malloc_fails);
+        (void)service_json_pack_addresses(&packed, &service, false);
+        assert_int_equal(packed.failed, malloc_fails);
+        buffer_deinit(&packed);
+    }
+    json_decref(addresses);
+    json_decref(meta);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(an_object_is_never_silently_emptied)};
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -76,6 +76,7 @@ int agent_new(const struct agent_options *options, struct agent **out, struct er
     agent->own_tls = options->tls;
     agent->tls_ready = options->tls != NULL;
     agent->on_settled = options->on_settled;
+    agent->on_unsettled = options->on_unsettled;
     agent->context = options->context;
     agent_set_config(agent, agent->config);
     agent->waiters.next = agent->waiters.previous = &agent->waiters;

@@ -28,6 +28,7 @@ struct agent_catalog_reader {
     struct slice token; /* ACL token for the read; borrowed for the call to fetch */
     void *context;
     void (*on_node)(void *context, const struct catalog_node *node);
+    /* With EnableTagOverride, modify_index is 0 if a restore wrote the record. */
     void (*on_service)(void *context, const struct catalog_service *service);
     void (*on_check)(void *context, const struct catalog_check *check);
     /* Always called, and always last. `failure` is NULL on success, or the reason why the records
@@ -79,6 +80,9 @@ struct agent_options {
     /* Called on the event loop once the catalog has the current state of this node; see
      * agent_settle(). May be NULL. */
     void (*on_settled)(void *context);
+    /* Called on the event loop when a write or a comparison is overdue, so that the catalog may be
+     * out of date. on_settled follows once the agent has caught up. May be NULL. */
+    void (*on_unsettled)(void *context);
     void *context;
 };
 
@@ -99,7 +103,7 @@ void agent_cluster_size(struct agent *agent, size_t members);
  * catalog has the results. Call it when the agent reconnects after being cut off, because the
  * catalog's view of this node may be very old. agent_new() calls it too. */
 void agent_settle(struct agent *agent);
-/* Returns whether the most recent agent_settle() has completed. */
+/* Returns whether the most recent agent_settle() has completed and no sync is overdue. */
 bool agent_is_settled(const struct agent *agent);
 
 /* Permanently stops all writes to the catalog. Call it when the node leaves the cluster, because
@@ -108,6 +112,9 @@ void agent_retire(struct agent *agent);
 /* Schedules a full comparison as soon as possible. Call it when someone else may have changed this
  * node's records in the catalog. */
 void agent_catalog_changed(struct agent *agent);
+/* Returns the number of comparisons since startup that found a record which someone else had added
+ * or changed, and which the agent therefore had to remove or overwrite. */
+uint64_t agent_repairs(const struct agent *agent);
 /* Schedules a full comparison, because a new leader may lack writes that were sent to the previous
  * one. A random delay keeps the agents from all comparing at once. */
 void agent_leader_changed(struct agent *agent);

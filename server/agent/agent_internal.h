@@ -42,8 +42,16 @@ enum {
     AGENT_FULL_SYNC_MEMBERS = 128,
     AGENT_NEW_LEADER_MS = 3000, /* longest random delay of the comparison after a leader change */
     AGENT_RETRY_MS_MIN = 500,
-    /* Upper limit of the backoff after a failed sync with the catalog, before jitter is applied. */
+    /* Upper limit of the backoff after the catalog has rejected a record, before jitter. */
     AGENT_RETRY_MS_MAX = 15 * 1000,
+    /* Upper limit of the backoff while the servers are unavailable, before jitter. It bounds how
+     * long the catalog stays out of date after an outage. */
+    AGENT_OUTAGE_RETRY_MS_MAX = 1000,
+    /* A sync that makes no progress for this long is overdue. Gossip needs several times as long to
+     * declare a member failed. */
+    AGENT_OVERDUE_MS = 1000,
+    /* For this long after a slow or failed write, a delayed copy of it may reach the catalog. */
+    AGENT_STRAY_WRITE_MS = 60 * 1000,
     AGENT_SETTLE_CHECKS_MS = 5 * 1000, /* how long agent_settle() waits for the checks to run */
     /* Maximum time that the response to a registration waits for the catalog. It is longer than a
      * typical election and shorter than client timeouts (Patroni's is 3.3 s). Consul waits 7 s. */
@@ -67,6 +75,7 @@ struct agent_sync {
     enum agent_sync_state state;
     bool in_flight;
     bool seen;           /* The current comparison has found the record in the catalog. */
+    bool written;        /* A write has ended since the current comparison began. */
     uint64_t generation; /* number of the latest local change */
     uint64_t oldest;     /* first change that the catalog lacks; valid while dirty or in flight */
 };
@@ -81,6 +90,12 @@ struct agent_service {
     bool stale;   /* Set during a reload until the new configuration defines the service. */
     bool deleted; /* The service is deregistered, but has yet to be removed from the catalog. */
     struct agent_sync sync;
+
+    /* agent_tags.c */
+    bool unconfirmed;        /* The catalog is not known to have received the last registration. */
+    uint64_t catalog_index;  /* ModifyIndex of the last catalog record that had the local tags */
+    uint64_t replaced_tags;  /* hash of the tags that a registration last replaced */
+    uint64_t stray_until_ms; /* Until this time, a delayed write may bring those tags back. */
 };
 
 struct agent_check {
@@ -162,6 +177,11 @@ struct agent {
     uint64_t full_due_ms;
     uint64_t retry_at_ms;
     uint64_t backoff_ms;
+    uint64_t warn_at_ms;   /* Until this time, failures are logged at debug level. */
+    bool compare_wanted;   /* The last comparison failed, or a write has failed since. */
+    bool compare_skipped;  /* The last comparison skipped a record that was being written. */
+    bool compare_repaired; /* The current comparison has been counted in `repairs`. */
+    uint64_t repairs;      /* see agent_repairs() */
 
     struct agent_waiter waiters; /* list head of the requests that wait for a change */
     /* list head of the requests that wait for the catalog and the disk */
@@ -172,10 +192,12 @@ struct agent {
 
     /* agent_settle.c */
     void (*on_settled)(void *context);
+    void (*on_unsettled)(void *context);
     void *context;
     bool settling;          /* The catalog's view of this node may be very old. */
     bool settle_compared;   /* A full comparison has completed since agent_settle(). */
     uint64_t settle_due_ms; /* After this time, stop waiting for checks that have not run. */
+    uint64_t overdue_ms;    /* when the pending sync becomes overdue; 0 after any progress */
 };
 
 /* --- agent.c --- */
@@ -310,6 +332,8 @@ int agent_service_add(struct agent_service_input *input, const json_t *json,
 /* Validates one check of a service. This is a callback for agent_definition_visit_checks(), and
  * `input` is a struct agent_service_input. */
 int agent_service_validate_check(void *input, const json_t *json);
+/* Saves the service to disk, unless it comes from the configuration. Errors are logged. */
+void agent_service_keep(struct agent *agent, const struct agent_service *service);
 int agent_no_memory(struct errmsg *err);
 /* Parses a status name. Any unknown text means critical. */
 enum probe_status agent_status_from(struct slice text);
@@ -356,6 +380,20 @@ void agent_alias_forget(struct agent_check *check);
 /* Calls on_settled if the agent has settled. Returns the time at which to check again, or
  * UINT64_MAX if no timer is needed. */
 uint64_t agent_settle_turn(struct agent *agent);
+/* Calls on_unsettled and starts settling again if the sync is overdue. Returns the time at which to
+ * check again, or UINT64_MAX if no timer is needed. */
+uint64_t agent_settle_watch(struct agent *agent);
+
+/* --- agent_tags.c --- */
+
+/* Records a registration that is about to replace the service's record with `encoded`. */
+void agent_tags_registered(struct agent_service *service, const struct buffer *encoded);
+/* Records that the catalog has received the service's last registration. */
+void agent_tags_confirmed(struct agent *agent, struct agent_service *service);
+/* Applies EnableTagOverride: adopts the tags of the catalog's record `theirs` if someone set them
+ * after the last registration. Returns false, and changes nothing, if memory runs out. */
+bool agent_tags_compare(struct agent *agent, struct agent_service *service,
+                        const struct catalog_service *theirs);
 
 /* --- agent_sync.c --- */
 

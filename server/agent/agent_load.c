@@ -56,6 +56,11 @@ void agent_load_service(void *context, const json_t *document)
     if (agent_service_add(&input, json, AGENT_ORIGIN_FILE) != AGENT_OK) {
         log_write(LOG_ERROR, "agent", "skipping service %s saved in data_dir: %s", id, err.text);
     }
+    struct agent_service *service = agent_service_find(agent, slice_from_text(id));
+
+    if (service != NULL) {
+        service->unconfirmed = json_is_true(json_object_get(document, "Unconfirmed"));
+    }
 }
 
 void agent_load_check(void *context, const json_t *document)

@@ -29,12 +29,14 @@ static void agent_check_keep(struct agent *agent, const struct agent_check *chec
     json_decref(document);
 }
 
-static void agent_service_keep(struct agent *agent, const struct agent_service *service)
+void agent_service_keep(struct agent *agent, const struct agent_service *service)
 {
     if (agent->store == NULL || service->from_config) {
         return;
     }
-    json_t *document = json_pack("{s:O}", "Service", service->definition);
+    json_t *document =
+        json_pack("{s:O, s:O*}", "Service", service->definition, "Unconfirmed",
+                  service->unconfirmed && service->record.enable_tag_override ? json_true() : NULL);
     if (document != NULL) {
         agent_store_put(agent->store, AGENT_STORE_SERVICES, slice_from_text(service->id), document);
     }
@@ -315,6 +317,9 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
      * EnableTagOverride, the catalog may have newer tags. */
     agent_sync_note(agent, &service->sync,
                     input->keep || input->from_config ? AGENT_SYNC_DIRTY : AGENT_SYNC_UNKNOWN);
+    if (input->keep || input->from_config) {
+        agent_tags_registered(service, &encoded);
+    }
     agent_service_set_record(agent, service, &encoded);
     if (input->keep) {
         agent_service_keep(agent, service);

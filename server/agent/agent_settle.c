@@ -50,13 +50,43 @@ static bool settle_checks_ran(const struct agent *agent)
     return true;
 }
 
+/* An agent that is cut off together with other members still hears gossip, so only the stalled sync
+ * reveals the partition. The agent must report that before the partition ends, because any other
+ * member may be the first to tell the servers that this node is alive. */
+uint64_t agent_settle_watch(struct agent *agent)
+{
+    const uint64_t now_ms = uv_now(agent->loop);
+    const bool pending = agent->fetch != NULL || agent->compare_wanted ||
+                         agent->node.state != AGENT_SYNC_DONE ||
+                         agent_sync_oldest(agent) != UINT64_MAX;
+
+    if (agent->settling || !pending) {
+        agent->overdue_ms = 0;
+        return UINT64_MAX;
+    }
+    if (agent->overdue_ms == 0) {
+        agent->overdue_ms = now_ms + AGENT_OVERDUE_MS;
+    }
+    if (now_ms < agent->overdue_ms) {
+        return agent->overdue_ms;
+    }
+    agent->settling = true;
+    agent->settle_compared = false;
+    agent_catalog_changed(agent);
+    if (agent->on_unsettled != NULL) {
+        agent->on_unsettled(agent->context);
+    }
+    return UINT64_MAX;
+}
+
 uint64_t agent_settle_turn(struct agent *agent)
 {
     if (!agent->settling) {
         return UINT64_MAX;
     }
-    if (agent->settle_compared && agent->fetch == NULL && agent->node.state == AGENT_SYNC_DONE &&
-        agent_sync_oldest(agent) == UINT64_MAX && settle_checks_ran(agent)) {
+    if (agent->settle_compared && agent->fetch == NULL && !agent->compare_wanted &&
+        agent->node.state == AGENT_SYNC_DONE && agent_sync_oldest(agent) == UINT64_MAX &&
+        settle_checks_ran(agent)) {
         agent->settling = false;
         if (agent->on_settled != NULL) {
             agent->on_settled(agent->context);

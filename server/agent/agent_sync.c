@@ -22,6 +22,7 @@ struct agent_proposal {
     struct agent *agent; /* NULL once the agent has been freed */
     struct agent_proposal *next, *previous;
     enum agent_proposal_kind kind;
+    uint64_t sent_ms;
     struct slice token;                  /* borrowed until the write has been sent */
     struct agent_proposal_object object; /* object.id is NULL for a write of the node */
     /* checks sent together with a service */
@@ -53,7 +54,8 @@ void agent_sync_node(const struct agent *agent, struct catalog_node *node, struc
         strings_pack_add(tagged, slice_from_text(names[i]));
         strings_pack_add(tagged, slice_from_text(address));
     }
-    (void)json_object_set_new(pairs, "consul-network-segment", json_string(""));
+    const bool whole = json_object_set_new(pairs, "consul-network-segment", json_string("")) == 0;
+
     *node = (struct catalog_node){
         .id = slice_from_text(agent->node_id),
         .name = agent_node_name(agent),
@@ -62,6 +64,7 @@ void agent_sync_node(const struct agent *agent, struct catalog_node *node, struc
         .tagged_addresses = strings_from_packed(buffer_slice(tagged), 8),
         .meta = catalog_json_pack_map(meta, pairs),
     };
+    meta->failed = meta->failed || !whole;
     json_decref(pairs);
 }
 
@@ -100,6 +103,35 @@ static bool agent_check_equal(const struct catalog_check *ours, const struct cat
 
 /* --- the full comparison --- */
 
+/* Returns true if the comparison must skip a record, because its read may predate a write of the
+ * record. Another comparison follows when the writes have ended. */
+static bool agent_compare_skips(struct agent *agent, const struct agent_sync *sync)
+{
+    const bool skips = sync->in_flight || sync->written;
+
+    agent->compare_skipped = agent->compare_skipped || skips;
+    return skips;
+}
+
+static void agent_compare_count_repair(struct agent *agent)
+{
+    agent->repairs += !agent->compare_repaired;
+    agent->compare_repaired = true;
+}
+
+uint64_t agent_repairs(const struct agent *agent)
+{
+    return agent->repairs;
+}
+
+static void agent_compare_result(struct agent *agent, struct agent_sync *sync, bool equal)
+{
+    if (!equal && sync->state == AGENT_SYNC_DONE) {
+        agent_compare_count_repair(agent);
+    }
+    sync->state = equal ? AGENT_SYNC_DONE : AGENT_SYNC_DIRTY;
+}
+
 static void agent_compare_service(struct agent *agent, const struct catalog_service *theirs)
 {
     struct agent_service *service = agent_service_find_any(agent, theirs->id);
@@ -107,35 +139,20 @@ static void agent_compare_service(struct agent *agent, const struct catalog_serv
     if (service == NULL) {
         if (!slice_equal(theirs->id, SLICE_LITERAL(CATALOG_CONSUL_SERVICE_ID))) {
             agent_service_note_foreign(agent, theirs->id);
+            agent_compare_count_repair(agent);
         }
         return;
     }
     service->sync.seen = true;
-    if (service->sync.in_flight) {
+    if (agent_compare_skips(agent, &service->sync)) {
         return;
     }
     if (service->deleted) {
         service->sync.state = AGENT_SYNC_DIRTY;
         return;
     }
-    /* With EnableTagOverride, the catalog's tags replace the local ones, unless a local change has
-     * not been sent yet. */
-    if (service->record.enable_tag_override && service->sync.state != AGENT_SYNC_DIRTY &&
-        !agent_strings_equal(service->record.tags, theirs->tags)) {
-        struct catalog_service changed = service->record;
-        struct buffer encoded = {0};
-        changed.tags = theirs->tags;
-        catalog_service_encode(&encoded, &changed);
-        if (encoded.failed) {
-            buffer_deinit(&encoded);
-            return;
-        }
-        agent_service_set_record(agent, service, &encoded);
-    }
-    if (agent_service_equal(&service->record, theirs)) {
-        service->sync.state = AGENT_SYNC_DONE;
-    } else {
-        service->sync.state = AGENT_SYNC_DIRTY;
+    if (agent_tags_compare(agent, service, theirs)) {
+        agent_compare_result(agent, &service->sync, agent_service_equal(&service->record, theirs));
     }
 }
 
@@ -164,11 +181,12 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
         if (!slice_equal(theirs->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) &&
             (theirs->service_id.size == 0 || (service != NULL && !service->deleted))) {
             agent_check_note_foreign(agent, theirs->id);
+            agent_compare_count_repair(agent);
         }
         return;
     }
     check->sync.seen = true;
-    if (check->sync.in_flight) {
+    if (agent_compare_skips(agent, &check->sync)) {
         return;
     }
     if (check->deleted) {
@@ -179,9 +197,8 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
         agent_check_recall(check, theirs);
     }
     agent_check_record(agent, check, &ours);
-    check->sync.state = agent_check_equal(&ours, theirs, !check->output_deferred)
-                            ? AGENT_SYNC_DONE
-                            : AGENT_SYNC_DIRTY;
+    agent_compare_result(agent, &check->sync,
+                         agent_check_equal(&ours, theirs, !check->output_deferred));
 }
 
 /* Finishes the first comparison after startup. Checks that have not run yet retain the status from
@@ -213,7 +230,8 @@ static void agent_compare_rest(struct agent *agent)
     }
     for (size_t i = agent->service_count; i > 0; i--) {
         struct agent_service *service = agent->services[i - 1];
-        if (!service->sync.seen && !service->sync.in_flight) {
+        if (!service->sync.seen && !agent_compare_skips(agent, &service->sync)) {
+            service->catalog_index = 0; /* The indexes may have started again in a new cluster. */
             if (service->deleted && !agent->config->acl.enabled) {
                 agent_service_drop(agent, service);
             } else {
@@ -223,7 +241,7 @@ static void agent_compare_rest(struct agent *agent)
     }
     for (size_t i = agent->check_count; i > 0; i--) {
         struct agent_check *check = agent->checks[i - 1];
-        if (!check->sync.seen && !check->sync.in_flight) {
+        if (!check->sync.seen && !agent_compare_skips(agent, &check->sync)) {
             if (check->deleted && !agent->config->acl.enabled) {
                 agent_check_drop(agent, check);
             } else {
@@ -241,8 +259,8 @@ static void agent_compare_node(struct agent *agent, const struct catalog_node *t
 
     agent->node.seen = true;
     agent_sync_node(agent, &ours, &tagged, &meta);
-    if (!agent->node.in_flight) {
-        agent->node.state = agent_node_equal(&ours, theirs) ? AGENT_SYNC_DONE : AGENT_SYNC_DIRTY;
+    if (!agent_compare_skips(agent, &agent->node)) {
+        agent_compare_result(agent, &agent->node, agent_node_equal(&ours, theirs));
     }
     buffer_deinit(&tagged);
     buffer_deinit(&meta);
@@ -259,24 +277,30 @@ static void agent_proposal_free(struct agent_proposal *proposal)
     free(proposal);
 }
 
-/* Logs a failure and doubles the retry delay. Returns the time of the next attempt. */
-static uint64_t agent_sync_back_off(struct agent *agent, const char *failure)
+/* Logs a failure and doubles the retry delay, up to `limit_ms`. Returns the time of the next
+ * attempt. */
+static uint64_t agent_sync_back_off(struct agent *agent, const char *failure, uint64_t limit_ms)
 {
     const uint64_t now_ms = uv_now(agent->loop);
 
     agent->backoff_ms = agent->backoff_ms == 0 ? AGENT_RETRY_MS_MIN : 2 * agent->backoff_ms;
-    if (agent->backoff_ms > AGENT_RETRY_MS_MAX) {
-        agent->backoff_ms = AGENT_RETRY_MS_MAX;
+    if (agent->backoff_ms > limit_ms) {
+        agent->backoff_ms = limit_ms;
     }
-    log_write(LOG_WARN, "agent", "Failed to sync with the catalog, will retry: error=\"%s\"",
-              failure);
+    const bool warns = agent->backoff_ms == AGENT_RETRY_MS_MIN || now_ms >= agent->warn_at_ms;
+
+    log_write(warns ? LOG_WARN : LOG_DEBUG, "agent",
+              "Failed to sync with the catalog, will retry: error=\"%s\"", failure);
+    if (warns) {
+        agent->warn_at_ms = now_ms + AGENT_RETRY_MS_MAX;
+    }
     return now_ms + agent->backoff_ms / 2 + agent_random(agent->backoff_ms);
 }
 
 /* Logs a failure and suspends all writes until the retry delay has passed. */
 static void agent_sync_failed(struct agent *agent, const char *failure)
 {
-    agent->retry_at_ms = agent_sync_back_off(agent, failure);
+    agent->retry_at_ms = agent_sync_back_off(agent, failure, AGENT_OUTAGE_RETRY_MS_MAX);
 }
 
 /* The outcome of a write to the catalog. */
@@ -318,6 +342,7 @@ static bool agent_sync_settle(struct agent_sync *sync, uint64_t generation,
                               enum agent_outcome outcome)
 {
     sync->in_flight = false;
+    sync->written = true;
     if (outcome == AGENT_OUTCOME_FAILED) {
         return false;
     }
@@ -348,11 +373,18 @@ static void agent_proposal_settle_check(struct agent *agent,
 }
 
 static void agent_proposal_settle_service(struct agent *agent,
-                                          const struct agent_proposal_object *object,
+                                          const struct agent_proposal *proposal,
                                           enum agent_outcome outcome)
 {
+    const struct agent_proposal_object *object = &proposal->object;
     struct agent_service *service = agent_service_find_any(agent, slice_from_text(object->id));
+    const uint64_t now_ms = uv_now(agent->loop);
 
+    /* A slow write may have been sent to several servers. */
+    if (service != NULL &&
+        (outcome == AGENT_OUTCOME_FAILED || now_ms - proposal->sent_ms >= AGENT_OVERDUE_MS)) {
+        service->stray_until_ms = now_ms + AGENT_STRAY_WRITE_MS;
+    }
     if (service == NULL || !agent_sync_settle(&service->sync, object->generation, outcome)) {
         return;
     }
@@ -360,6 +392,7 @@ static void agent_proposal_settle_service(struct agent *agent,
         agent_service_drop(agent, service);
     } else if (outcome == AGENT_OUTCOME_DONE) {
         log_write(LOG_INFO, "agent", "Synced service: service=%s", service->id);
+        agent_tags_confirmed(agent, service);
     }
 }
 
@@ -374,7 +407,7 @@ static void agent_proposal_settle(struct agent *agent, const struct agent_propos
         }
         break;
     case AGENT_PROPOSAL_SERVICE:
-        agent_proposal_settle_service(agent, &proposal->object, outcome);
+        agent_proposal_settle_service(agent, proposal, outcome);
         break;
     case AGENT_PROPOSAL_CHECK:
         agent_proposal_settle_check(agent, &proposal->object, outcome);
@@ -426,16 +459,19 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
     case AGENT_OUTCOME_DONE:
     case AGENT_OUTCOME_DENIED:
         agent->backoff_ms = 0;
+        agent->overdue_ms = 0;
         agent->sync_is_late = false;
         break;
     case AGENT_OUTCOME_REFUSED:
         /* Someone else may have changed the catalog, so compare soon. Meanwhile, continue with the
          * other records. */
-        agent->full_due_ms = agent_sync_back_off(agent, failure);
+        agent->full_due_ms = agent_sync_back_off(agent, failure, AGENT_RETRY_MS_MAX);
         break;
     case AGENT_OUTCOME_FAILED:
-        agent_sync_failed(agent, failure);
+        agent->retry_at_ms = agent_sync_back_off(
+            agent, failure, error == 0 ? AGENT_RETRY_MS_MAX : AGENT_OUTAGE_RETRY_MS_MAX);
         agent->full_due_ms = agent->retry_at_ms;
+        agent->compare_wanted = true;
         break;
     }
     agent_wake_synced(agent);
@@ -445,6 +481,7 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
 static void agent_propose(struct agent *agent, struct agent_proposal *proposal)
 {
     proposal->agent = agent;
+    proposal->sent_ms = uv_now(agent->loop);
     if (agent->proposals == NULL) {
         proposal->next = proposal->previous = proposal;
         agent->proposals = proposal;
@@ -732,12 +769,16 @@ static void agent_fetch_on_done(void *context, const char *failure)
     }
     assert(agent->magic == AGENT_MAGIC);
     agent->fetch = NULL;
+    agent->compare_wanted = failure != NULL;
     if (failure != NULL) {
         agent_sync_failed(agent, failure);
         agent->full_due_ms = agent->retry_at_ms;
     } else {
         agent_compare_rest(agent);
         agent->compared = true;
+        if (agent_sync_oldest(agent) == UINT64_MAX) {
+            agent->overdue_ms = 0;
+        }
         agent->settle_compared = !agent->fetch_again;
         agent->sync_is_late = false;
         agent->full_due_ms = uv_now(agent->loop);
@@ -771,13 +812,18 @@ static void agent_fetch_start(struct agent *agent)
     agent->fetch = fetch;
     agent->fetch_again = false;
     agent->full_due_ms = UINT64_MAX; /* agent_fetch_on_done() schedules the next comparison. */
+    agent->compare_skipped = false;
+    agent->compare_repaired = false;
     agent->node.seen = false;
+    agent->node.written = false;
     agent->node_failed = false;
     for (size_t i = 0; i < agent->service_count; i++) {
         agent->services[i]->sync.seen = false;
+        agent->services[i]->sync.written = false;
     }
     for (size_t i = 0; i < agent->check_count; i++) {
         agent->checks[i]->sync.seen = false;
+        agent->checks[i]->sync.written = false;
     }
     agent->catalog.fetch(agent->catalog.context, agent_node_name(agent), false, &reader);
 }
@@ -814,8 +860,14 @@ void agent_sync_on_timer(uv_timer_t *timer)
         return;
     }
     if (now_ms < agent->retry_at_ms) {
-        agent_sync_schedule(agent, agent->retry_at_ms);
+        const uint64_t overdue_ms = agent_settle_watch(agent);
+
+        agent_sync_schedule(agent,
+                            overdue_ms < agent->retry_at_ms ? overdue_ms : agent->retry_at_ms);
         return;
+    }
+    if (agent->compare_skipped && agent->proposals_in_flight == 0 && agent->fetch == NULL) {
+        agent->full_due_ms = now_ms;
     }
     if (now_ms >= agent->full_due_ms && agent->fetch == NULL) {
         agent_fetch_start(agent);
@@ -828,7 +880,9 @@ void agent_sync_on_timer(uv_timer_t *timer)
         agent_send_changes(agent);
     }
     const uint64_t settle_ms = agent_settle_turn(agent);
+    const uint64_t overdue_ms = agent_settle_watch(agent);
 
+    due_ms = overdue_ms < due_ms ? overdue_ms : due_ms;
     due_ms = settle_ms < due_ms ? settle_ms : due_ms;
     due_ms = agent->full_due_ms < due_ms ? agent->full_due_ms : due_ms;
     if (due_ms != UINT64_MAX && !uv_is_active((uv_handle_t *)timer)) {

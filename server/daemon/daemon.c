@@ -205,6 +205,15 @@ static void daemon_on_settled(void *context)
     }
 }
 
+static void daemon_on_unsettled(void *context)
+{
+    struct daemon *daemon = context;
+
+    if (daemon->membership != NULL) { /* NULL only in tests */
+        membership_unsynced(daemon->membership);
+    }
+}
+
 int daemon_start_agent(struct daemon *daemon, const struct agent_catalog *catalog,
                        struct errmsg *err)
 {
@@ -216,6 +225,7 @@ int daemon_start_agent(struct daemon *daemon, const struct agent_catalog *catalo
         .tls = daemon->config->tls_for_checks ? &daemon->trust.certified : NULL,
         .catalog = *catalog,
         .on_settled = daemon_on_settled,
+        .on_unsettled = daemon_on_unsettled,
         .context = daemon,
     };
 

@@ -814,7 +814,8 @@ struct upstream_call *upstream_call(struct upstream *upstream,
     const bool reads = strcmp(request->method, "GET") == 0;
     const struct upstream_terms terms = {.client = localhost,
                                          .client_bytes = sizeof(localhost),
-                                         .repeatable = reads || request->repeatable,
+                                         .repeatable =
+                                             !request->once && (reads || request->repeatable),
                                          .waits = reads && request->answer_ms > 0};
     struct upstream_call *call = calloc(1, sizeof(*call));
     struct buffer bytes = {0};

@@ -138,8 +138,11 @@ struct upstream_request {
     /* A larger response fails the call. 0 selects UPSTREAM_ANSWER_BYTES_MAX. */
     size_t answer_bytes_max;
     /* The request is safe to execute twice, so it is retried if the server fails. GET requests are
-     * always retried. */
+     * retried unless `once` is set. */
     bool repeatable;
+    /* The call fails if its connection is lost. Use this for a blocking query whose index may mean
+     * nothing to the next server, which may belong to a rebuilt cluster. */
+    bool once;
 };
 
 /* The result of a call. It is valid only during the upstream_done callback. */

@@ -398,6 +398,11 @@ void membership_synced(struct membership *membership)
     self_set_synced(membership, true);
 }
 
+void membership_unsynced(struct membership *membership)
+{
+    self_set_synced(membership, false);
+}
+
 /* Marks this member as unsynced when it reconnects. This runs before the member refutes its own
  * failure, so the refutation already carries the tag. */
 static void on_back(void *context)

@@ -141,6 +141,8 @@ struct pool *membership_pool(struct membership *membership);
 /* Removes MEMBER_TAG_UNSYNCED from this member. The tag is set at startup, and again whenever the
  * member has been cut off (see on_back). */
 void membership_synced(struct membership *membership);
+/* Sets MEMBER_TAG_UNSYNCED on this member until the next membership_synced(). Cannot fail. */
+void membership_unsynced(struct membership *membership);
 /* Sets and advertises this server's cluster id. From then on, servers of other clusters are hidden
  * and refused. */
 void membership_cluster_id(struct membership *membership, const struct uuid *id);

@@ -9,6 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/util/hash.h"
 #include "server/http/http.h"
 #include "server/state/command.h"
 
@@ -16,9 +17,16 @@ enum {
     CLIENT_EFAILED = -1, /* the reason is in client_catalog.failure */
     CLIENT_HTTP_REFUSED = 409,
     CLIENT_WATCH_MS = 5 * 60 * 1000, /* wait time of the blocking query */
-    /* shortest delay before the next query, after a failure or change */
-    CLIENT_WATCH_AGAIN_MS = 1000,
-    CLIENT_WATCH_REST_MS = 60 * 1000, /* longest such delay, reached when changes keep coming */
+    CLIENT_WATCH_AGAIN_MS = 1000,    /* pause of the watch after a failure */
+    CLIENT_WATCH_CHANGED_MS = 500,   /* pause of the watch after a change of this node */
+    /* After this many repairs in quick succession, each further one doubles that pause. */
+    CLIENT_WATCH_REPAIRS = 3,
+    CLIENT_WATCH_REST_MS = 60 * 1000, /* longest pause of the watch after a repair */
+    /* Repairs, or responses to the watch, within this time count as a quick succession. */
+    CLIENT_WATCH_SOON_MS = 3000,
+    /* The watch pauses after this many responses in quick succession that show no change. */
+    CLIENT_WATCH_TRIES = 4,
+    CLIENT_WATCH_SHARE = 10, /* That pause grows by this multiple of the response time. */
 };
 
 /* A read of one node's catalog records. */
@@ -122,7 +130,7 @@ static void client_fetch(void *context, struct slice node, bool stale,
     read->reader = *reader;
     buffer_append_slice(&read->node, node);
     client_put_target(&target, node);
-    buffer_append_text(&target, stale ? "?stale" : "");
+    buffer_append_text(&target, stale ? "?stale" : "?restored");
     if (!target.failed && !read->node.failed) {
         const struct upstream_request request = {
             .method = "GET", .target = buffer_slice(&target), .token = reader->token};
@@ -139,44 +147,124 @@ static void client_fetch(void *context, struct slice node, bool stale,
 
 static void client_watch(struct client_catalog *catalog);
 
-static void client_on_again(uv_timer_t *timer)
+static void client_on_again(uv_timer_t *timer);
+
+/* Pauses the watch. The cluster may be replaced in the meantime, so the index is not reused. */
+static void client_watch_after(struct client_catalog *catalog, uint64_t delay_ms)
 {
-    client_watch(timer->data);
+    catalog->watched_index = 0;
+    catalog->unchanged = 0;
+    (void)uv_timer_start(&catalog->again, client_on_again, delay_ms, 0);
+}
+
+static uint64_t client_streak_rest_ms(unsigned streak)
+{
+    uint64_t rest_ms = CLIENT_WATCH_CHANGED_MS;
+
+    for (unsigned i = CLIENT_WATCH_REPAIRS; i < streak && rest_ms < CLIENT_WATCH_REST_MS; i++) {
+        rest_ms *= 2;
+    }
+    return rest_ms < CLIENT_WATCH_REST_MS ? rest_ms : CLIENT_WATCH_REST_MS;
+}
+
+/* Returns the pause after a change of this node's records. It grows only while the agent keeps
+ * undoing someone else's writes. Two agents with the same name would otherwise overwrite each
+ * other's node as fast as they can. */
+static uint64_t client_rest_ms(struct client_catalog *catalog, uint64_t now_ms)
+{
+    const uint64_t repairs = agent_repairs(catalog->watcher);
+
+    if (repairs == catalog->repairs) {
+        return CLIENT_WATCH_CHANGED_MS;
+    }
+    const bool soon = now_ms - catalog->repaired_ms <
+                      2 * client_streak_rest_ms(catalog->repair_streak) + CLIENT_WATCH_SOON_MS;
+
+    catalog->repairs = repairs;
+    catalog->repaired_ms = now_ms;
+    catalog->repair_streak = soon ? catalog->repair_streak + 1 : 1;
+    return client_streak_rest_ms(catalog->repair_streak);
+}
+
+/* Makes the agent compare now, and again after the next response. If no server can be reached, the
+ * pending comparison marks the agent as unsynced. */
+static void client_watch_lost(struct client_catalog *catalog)
+{
+    catalog->watched_index = 0;
+    catalog->watched_hash = 0;
+    agent_catalog_changed(catalog->watcher);
 }
 
 static void client_on_watched(void *context, const struct upstream_answer *answer)
 {
     struct client_catalog *catalog = context;
+    const uint64_t now_ms = uv_now(catalog->again.loop);
+    const uint64_t waited_ms = now_ms - catalog->begun_ms;
 
     catalog->watch = NULL;
     if (answer->status != 200) {
-        (void)uv_timer_start(&catalog->again, client_on_again, CLIENT_WATCH_AGAIN_MS, 0);
+        client_watch_lost(catalog);
+        client_watch_after(catalog, CLIENT_WATCH_AGAIN_MS);
         return;
     }
-    /* Treat any different index as a change, because a restore can make the index go down. */
-    if (answer->index == catalog->watched_index) {
-        client_watch(catalog);
-        return;
-    }
-    catalog->watched_index = answer->index;
-    agent_catalog_changed(catalog->watcher);
-    /* Back off while changes keep coming. Otherwise two agents with the same name would overwrite
-     * each other's node as fast as they can. */
-    const uint64_t waited_ms = uv_now(catalog->again.loop) - catalog->begun_ms;
+    /* The index covers all nodes, so only the content shows whether this node has changed. After a
+     * denied write, a new index may also mean that the ACLs now allow the write. */
+    const uint64_t hash = hash_slice(HASH_INITIAL, answer->body);
+    const bool changed =
+        hash != catalog->watched_hash ||
+        (catalog->denied && catalog->watched_index != 0 && answer->index != catalog->watched_index);
 
-    catalog->rest_ms = waited_ms < 2 * catalog->rest_ms ? 2 * catalog->rest_ms : 0;
-    if (catalog->rest_ms < CLIENT_WATCH_AGAIN_MS) {
-        catalog->rest_ms = CLIENT_WATCH_AGAIN_MS;
-    } else if (catalog->rest_ms > CLIENT_WATCH_REST_MS) {
-        catalog->rest_ms = CLIENT_WATCH_REST_MS;
+    catalog->watched_hash = hash;
+    catalog->watched_index = answer->index;
+    if (changed) {
+        agent_catalog_changed(catalog->watcher);
+        client_watch_after(catalog, client_rest_ms(catalog, now_ms));
+        return;
     }
-    (void)uv_timer_start(&catalog->again, client_on_again, catalog->rest_ms, 0);
+    /* The server waits for this node's changes only if the index is still current when the query
+     * arrives. If other nodes change too often for that, poll at a rate that the server can bear.
+     */
+    catalog->unchanged = waited_ms < CLIENT_WATCH_SOON_MS ? catalog->unchanged + 1 : 0;
+    if (catalog->unchanged < CLIENT_WATCH_TRIES) {
+        client_watch(catalog);
+    } else {
+        client_watch_after(catalog, CLIENT_WATCH_AGAIN_MS + CLIENT_WATCH_SHARE * waited_ms);
+    }
+}
+
+/* Returns a hash that identifies the server in use, or 0 if there is none. */
+static uint64_t client_server(const struct client_catalog *catalog)
+{
+    const char *name = upstream_server_name(catalog->upstream);
+
+    return name == NULL ? 0 : hash_slice(HASH_INITIAL, slice_from_text(name));
+}
+
+/* Ends a pause, or moves a waiting query to the server in use. The agent may have left the previous
+ * server because it is cut off or stuck, and such a server would never report a change. */
+static void client_on_again(uv_timer_t *timer)
+{
+    struct client_catalog *catalog = timer->data;
+
+    if (catalog->watch != NULL) {
+        if (client_server(catalog) == catalog->watched_server) {
+            return;
+        }
+        upstream_cancel(catalog->watch);
+        catalog->watch = NULL;
+        client_watch_lost(catalog);
+    }
+    client_watch(catalog);
 }
 
 static void client_watch(struct client_catalog *catalog)
 {
     struct buffer target = {0};
 
+    catalog->watched_server = client_server(catalog);
+    if (catalog->watched_server == 0) {
+        client_watch_lost(catalog);
+    }
     catalog->begun_ms = uv_now(catalog->again.loop);
     client_put_target(&target, slice_from_text(catalog->watched));
     buffer_printf(&target, "?index=%" PRIu64 "&wait=%dms", catalog->watched_index, CLIENT_WATCH_MS);
@@ -185,14 +273,15 @@ static void client_watch(struct client_catalog *catalog)
             .method = "GET",
             .target = buffer_slice(&target),
             .token = acl_secret_for(catalog->acl, ACL_USE_AGENT),
-            .answer_ms = CLIENT_WATCH_MS + CLIENT_WATCH_MS / 8 + UPSTREAM_ANSWER_MS};
+            .answer_ms = CLIENT_WATCH_MS + CLIENT_WATCH_MS / 8 + UPSTREAM_ANSWER_MS,
+            .once = true};
 
         catalog->watch = upstream_call(catalog->upstream, &request, client_on_watched, catalog);
     }
     buffer_deinit(&target);
-    if (catalog->watch == NULL) { /* out of memory */
-        (void)uv_timer_start(&catalog->again, client_on_again, CLIENT_WATCH_AGAIN_MS, 0);
-    }
+    /* If memory ran out, the timer sends the query again. */
+    (void)uv_timer_start(&catalog->again, client_on_again, CLIENT_WATCH_AGAIN_MS,
+                         CLIENT_WATCH_AGAIN_MS);
 }
 
 void client_catalog_watch(struct client_catalog *catalog, struct agent *agent, const char *node)
@@ -220,7 +309,10 @@ static void client_on_written(void *context, const struct upstream_answer *answe
     struct client_catalog *catalog = write->catalog;
     struct command_result result = {.status = COMMAND_DONE, .ok = true};
 
+    catalog->denied = answer->status == 403;
     if (answer->status == 200) {
+        /* If someone undoes this write before the watch sees it, the records look unchanged. */
+        catalog->watched_hash = 0;
         client_write_end(write, 0, &result);
     } else if (answer->status == CLIENT_HTTP_REFUSED || answer->status == 403) {
         result.status = answer->status == 403 ? COMMAND_DENIED : COMMAND_REFUSED;

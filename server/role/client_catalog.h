@@ -26,13 +26,19 @@ struct client_catalog {
     LIST_HEAD(, client_read) reads;
     /* The blocking query that waits for changes to this node's catalog records. */
     struct upstream_call *watch;
-    struct agent *watcher; /* the agent to notify; NULL before client_catalog_watch */
-    const char *watched;   /* name of the watched node */
-    uint64_t watched_index;
-    uv_timer_t again;  /* restarts the blocking query after a failure or change */
-    uint64_t rest_ms;  /* the delay that was used after the last change */
-    uint64_t begun_ms; /* when the blocking query was sent */
-    uv_timer_t unsent; /* fails the writes whose call could not be allocated */
+    struct agent *watcher;   /* the agent to notify; NULL before client_catalog_watch */
+    const char *watched;     /* name of the watched node */
+    uint64_t watched_index;  /* index for the next query; 0 makes it return immediately */
+    uint64_t watched_hash;   /* hash of the last response, or 0 if it may be out of date */
+    uint64_t watched_server; /* hash of the name of the server that has the query, or 0 */
+    unsigned unchanged;      /* consecutive early responses that showed no change */
+    bool denied;             /* ACLs denied the last write. */
+    uv_timer_t again;        /* ends a pause, or checks the server of a waiting query */
+    uint64_t begun_ms;       /* when the blocking query was sent */
+    uint64_t repairs;        /* agent_repairs() at the last change */
+    uint64_t repaired_ms;    /* when that number last grew */
+    unsigned repair_streak;  /* how often it has grown in quick succession */
+    uv_timer_t unsent;       /* fails the writes whose call could not be allocated */
 };
 
 /* Initializes `catalog`. Cannot fail. The other arguments are borrowed. `catalog` must stay valid

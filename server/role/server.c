@@ -28,6 +28,11 @@ static void server_on_leader_changed(void *context)
     const bool leads = replica_is_leader(server->replica);
 
     reconcile_soon(&server->reconcile);
+    /* A server that has lost its leader may be cut off. The comparison then cannot finish, and the
+     * agent marks itself as unsynced. */
+    if (server->daemon.agent != NULL) {
+        agent_catalog_changed(server->daemon.agent);
+    }
     if (leads && !server->leads) {
         v1_tell_leader(&server->daemon.v1);
     }
@@ -141,7 +146,8 @@ static int server_start(void *context, struct errmsg *err)
                                                 .metrics = daemon->metrics,
                                                 .datacenter = daemon->config->datacenter,
                                                 .limits = server_reconcile_limits(daemon->config)});
-    server->agent = (struct server_agent){daemon->loop, daemon->config, server->replica};
+    server->agent = (struct server_agent){
+        .loop = daemon->loop, .config = daemon->config, .replica = server->replica};
     const struct agent_catalog catalog = server_agent_catalog(&server->agent);
 
     if (daemon_start_agent(daemon, &catalog, err) != 0 || server_start_http(server, err) != 0) {

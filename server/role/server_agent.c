@@ -10,7 +10,7 @@
 
 /* A read of one node's catalog records that waits for the store to be recent enough. */
 struct server_agent_fetch {
-    const struct server_agent *way;
+    struct server_agent *way;
     char token[ACL_SECRET_BYTES_MAX + 1];
     struct caller caller;
     struct replica_read read;
@@ -28,7 +28,8 @@ static int server_agent_tell_services(const struct server_agent_fetch *fetch, st
     if (rc != STORE_OK) {
         return rc;
     }
-    while ((rc = catalog_services_next(&scan, &service)) == STORE_OK) {
+    while ((rc = catalog_services_next(&scan, &service)) == STORE_OK &&
+           (rc = restore_history_mark(&fetch->way->restores, txn, &service)) == STORE_OK) {
         if (caller_sees(&fetch->caller, service.node, service.name)) {
             reader->on_service(reader->context, &service);
         }
@@ -108,7 +109,7 @@ static void server_agent_on_read(void *context, enum replica_error error,
 static void server_agent_fetch(void *context, struct slice node, bool stale,
                                const struct agent_catalog_reader *reader)
 {
-    const struct server_agent *way = context;
+    struct server_agent *way = context;
     struct server_agent_fetch *fetch = calloc(1, sizeof(*fetch));
 
     if (fetch == NULL) {

@@ -4,14 +4,16 @@
 /* Gives the agent inside a server access to the catalog, through the server's own replica. */
 
 #include "server/agent/agent.h"
+#include "server/state/restore_history.h"
 
 struct replica;
 
-/* All pointers are borrowed. */
+/* All pointers are borrowed. `restores` must be zeroed at first. */
 struct server_agent {
     uv_loop_t *loop;
     const struct config *config;
     struct replica *replica;
+    struct restore_history restores;
 };
 
 /* Returns the callbacks through which the agent reads and writes the catalog. `way` must outlive

@@ -81,7 +81,8 @@ static int internal_tables_index(struct store_txn *txn, size_t count, uint64_t *
     return STORE_OK;
 }
 
-/* --- One node with its checks, followed by its services with their checks --- */
+/* --- One node with its checks, followed by its services with their checks ---
+ * With ?restored, restore_history_mark is applied to the services. */
 
 static int internal_node_index(struct http_request *request, struct store_txn *txn, uint64_t *index)
 {
@@ -128,6 +129,10 @@ static int internal_put_node_service(struct listing *listing)
         }
     }
     rc = catalog_services_next(&listing->scan, &registration.service);
+    if (rc == STORE_OK && http_param(listing->request, "restored") != NULL) {
+        rc = restore_history_mark(&v1_of(listing->request)->restores, listing->txn,
+                                  &registration.service);
+    }
     if (rc == STORE_OK) {
         registration.node.name = registration.service.node;
         rc = internal_add_checks(listing, &registration, registration.service.node,

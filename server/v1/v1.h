@@ -18,6 +18,7 @@
 #include "server/config/config.h"
 #include "server/http/http.h"
 #include "server/state/coordinate.h"
+#include "server/state/restore_history.h"
 
 struct agent;
 struct coordinates;
@@ -47,6 +48,7 @@ struct v1 {
     struct metrics *metrics;
     LIST_HEAD(, metrics_stream) metrics_streams;   /* clients that stream the metrics */
     LIST_HEAD(, keyring_request) keyring_requests; /* keyring requests that wait for members */
+    struct restore_history restores;
     struct http_route ui[2]; /* `ui` and `tables` are storage for v1_routes_with_ui. */
     const struct http_route *tables[24];
 

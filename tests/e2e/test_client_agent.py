@@ -82,6 +82,55 @@ def test_services_are_registered_with_the_agents_node(cluster, agent):
     assert server.get_json("/v1/catalog/service/web") == []
 
 
+def offer(agent, role):
+    put(agent, "/v1/agent/service/register", {"Name": "pg", "Tags": [role], "EnableTagOverride": True})
+
+
+def roles(server):
+    return {entry["Node"]: entry["ServiceTags"] for entry in server.get_json("/v1/catalog/service/pg")}
+
+
+def test_the_newest_registration_wins_over_a_restore(cluster, agent):
+    """A server's own agent reads the catalog differently, so one of each kind takes part."""
+    server = cluster.servers[0]
+    offer(agent, "primary")
+    offer(server, "replica")
+    wait_for("the old roles", lambda: roles(server) == {agent.name: ["primary"], server.name: ["replica"]}, 30)
+    snapshot = server.request("GET", "/v1/snapshot")[2]
+    offer(agent, "replica")
+    offer(server, "primary")
+    swapped = {agent.name: ["replica"], server.name: ["primary"]}
+    wait_for("the new roles", lambda: roles(server) == swapped, 30)
+    assert server.request("PUT", "/v1/snapshot", snapshot)[0] == 200
+    wait_for("the new roles after the restore", lambda: roles(server) == swapped, 30)
+
+    put(server, "/v1/catalog/register", {"Node": agent.name, "SkipNodeUpdate": True, "Service": {
+        "Service": "pg", "Tags": ["primary"], "EnableTagOverride": True}})
+    wait_for("tags that were set later", lambda: agent.get_json("/v1/agent/services")["pg"]["Tags"] == ["primary"], 30)
+    for host in (agent, server):
+        put(host, "/v1/agent/service/deregister/pg")
+
+
+def test_an_agent_that_cannot_sync_says_so_in_gossip(cluster, agent):
+    """The agent still hears gossip, as it does when its whole rack is cut off."""
+    def unsynced():
+        members = cluster.agents[1].get_json("/v1/agent/members")
+        return "unsynced" in next(member["Tags"] for member in members if member["Name"] == agent.name)
+
+    wait_for("a synced agent", lambda: not unsynced(), 30)
+    for server in cluster.servers[1:]:
+        server.pause()
+    try:
+        offer(agent, "replica")
+        wait_for("the tag", unsynced, 30)
+    finally:
+        for server in cluster.servers[1:]:
+            server.resume()
+    wait_for("the end of the tag", lambda: not unsynced(), 30)
+    assert roles(cluster.wait_leader()) == {agent.name: ["replica"]}
+    put(agent, "/v1/agent/service/deregister/pg")
+
+
 def test_a_dying_server_costs_no_read(cluster, agent):
     """Sends sequential requests while first the agent's server and then the leader is killed. No
     read may fail. Only a write that was in flight on the killed server may have an unknown

@@ -30,8 +30,9 @@ static inline struct fixture *fixture_new(void)
 
 static inline int agent_try_open(struct fixture *fixture, struct errmsg *err)
 {
-    fixture->way =
-        (struct server_agent){&fixture->http.loop, &fixture->http.config, &fixture->http.replica};
+    fixture->way = (struct server_agent){.loop = &fixture->http.loop,
+                                         .config = &fixture->http.config,
+                                         .replica = &fixture->http.replica};
     const struct agent_options options = {.loop = &fixture->http.loop,
                                           .config = &fixture->http.config,
                                           .node_id = "99999999-2222-3333-4444-555555555555",

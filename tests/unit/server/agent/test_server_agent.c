@@ -9,6 +9,7 @@
 
 #include <cmocka.h>
 
+#include "server/state/restore.h"
 #include "tests/unit/support/agent_fixture.h"
 
 static int setup(void **state)
@@ -450,6 +451,216 @@ static void tags_on_their_way_are_not_overridden(void **state)
     compare_now(fixture);
     assert_string_equal(catalog_says(fixture, "node1", "batman/postgres-0"),
                         "batman/postgres-0 batman primary,master 0");
+}
+
+/* --- EnableTagOverride and older tags --- */
+
+static void register_role(struct fixture *fixture, const char *tag)
+{
+    char text[128];
+
+    (void)snprintf(text, sizeof(text),
+                   "{\"Name\":\"pg\",\"tags\":[\"%s\"],\"EnableTagOverride\":true}", tag);
+    must_register_service(fixture, text);
+}
+
+static void assert_role(struct fixture *fixture, const char *tag)
+{
+    char text[64];
+
+    (void)snprintf(text, sizeof(text), "pg pg %s 0", tag);
+    assert_string_equal(catalog_says(fixture, "node1", "pg"), text);
+}
+
+struct backup {
+    struct buffer records;
+    struct restore_sum sum;
+};
+
+/* Saves the catalog. The caller frees backup.records. */
+static struct backup backup_save(struct fixture *fixture)
+{
+    static const enum store_table tables[] = {STORE_NODE, STORE_SERVICE, STORE_CHECK};
+    struct backup backup = {0};
+    struct store_txn txn;
+
+    assert_int_equal(store_read_begin(fixture->http.server.store, &txn), STORE_OK);
+    for (size_t i = 0; i < sizeof(tables) / sizeof(tables[0]); i++) {
+        struct store_scan scan;
+        struct slice key, value;
+
+        assert_int_equal(store_scan_begin(&scan, &txn, tables[i], SLICE_EMPTY), STORE_OK);
+        while (store_scan_next(&scan, &key, &value) == STORE_OK) {
+            restore_record_put(&backup.records, tables[i], key, value);
+            restore_sum_add(&backup.sum, tables[i], key, value);
+        }
+        store_scan_end(&scan);
+    }
+    store_read_end(&txn);
+    return backup;
+}
+
+static void backup_restore(struct fixture *fixture, const struct backup *backup, bool journal)
+{
+    const struct uuid id = {{(uint8_t)fixture->http.replica.index, 1}};
+    const struct journal_entry evidence = {.kind = JOURNAL_STATE_RESTORED, .time_ms = 1};
+    struct buffer command = {0};
+    struct buffer attested = {0};
+
+    command_encode_restore(&command, COMMAND_RESTORE_BEGIN, &id, SLICE_EMPTY, NULL);
+    apply(fixture, &command);
+    command_encode_restore(&command, COMMAND_RESTORE_ADD, &id, buffer_slice(&backup->records),
+                           NULL);
+    apply(fixture, &command);
+    command_encode_restore(&command, COMMAND_RESTORE_FINISH, &id, SLICE_EMPTY, &backup->sum);
+    if (journal) {
+        command_encode_attested(&attested, &evidence, buffer_slice(&command));
+    }
+    apply(fixture, journal ? &attested : &command);
+    buffer_deinit(&command);
+}
+
+/* Regression test: after a restore from before a switchover, the agents adopted the old roles. */
+static void restored_tags_lose_and_later_ones_win(void **state)
+{
+    struct fixture *fixture = *state;
+
+    register_role(fixture, "primary");
+    settle(fixture);
+    struct backup backup = backup_save(fixture);
+
+    register_role(fixture, "replica");
+    settle(fixture);
+    backup_restore(fixture, &backup, false);
+    assert_role(fixture, "primary");
+    compare_now(fixture);
+    assert_role(fixture, "replica");
+
+    /* Another program may set the very same tags. */
+    catalog_write_service(fixture, "pg", "pg", "primary", true);
+    compare_now(fixture);
+    assert_role(fixture, "primary");
+    catalog_write_service(fixture, "pg", "pg", "theirs", true);
+    compare_now(fixture);
+
+    /* The agent misses two restores. Only the journal knows of the one that wrote the service. */
+    agent_shut(fixture);
+    backup_restore(fixture, &backup, true);
+    buffer_deinit(&backup.records);
+    backup = backup_save(fixture);
+    backup_restore(fixture, &backup, true);
+    agent_open(fixture);
+    settle(fixture);
+    assert_role(fixture, "theirs");
+
+    agent_shut(fixture);
+    backup_restore(fixture, &backup, true);
+    catalog_write_service(fixture, "pg", "pg", "later", true);
+    agent_open(fixture);
+    settle(fixture);
+    assert_role(fixture, "later");
+    buffer_deinit(&backup.records);
+}
+
+/* Regression test: after a restart, the agent adopted the tags that it had failed to replace. */
+static void an_unsent_registration_wins_after_a_restart(void **state)
+{
+    struct fixture *fixture = *state;
+
+    register_role(fixture, "primary");
+    settle(fixture);
+    register_role(fixture, "replica");
+    agent_shut(fixture);
+    assert_role(fixture, "primary");
+    agent_open(fixture);
+    settle(fixture);
+    assert_role(fixture, "replica");
+
+    agent_shut(fixture);
+    catalog_write_service(fixture, "pg", "pg", "theirs", true);
+    agent_open(fixture);
+    settle(fixture);
+    assert_role(fixture, "theirs");
+}
+
+static void a_delayed_write_does_not_bring_old_tags_back(void **state)
+{
+    struct fixture *fixture = *state;
+
+    settle(fixture);
+    fixture->http.replica.failure = REPLICA_ENOLEADER;
+    register_role(fixture, "primary");
+    settle(fixture);
+    register_role(fixture, "replica");
+    fixture->http.replica.failure = REPLICA_OK;
+    fixture->agent->retry_at_ms = 0;
+    compare_now(fixture);
+    catalog_write_service(fixture, "pg", "pg", "primary", true); /* the first write, delayed */
+    compare_now(fixture);
+    assert_role(fixture, "replica");
+}
+
+/* --- outages --- */
+
+static void count_call(void *context)
+{
+    ++*(int *)context;
+}
+
+/* Regression test: an agent that was cut off with its rack still heard gossip, and so never marked
+ * itself as unsynced. */
+static void an_overdue_write_unsettles_the_agent(void **state)
+{
+    struct fixture *fixture = *state;
+    struct agent *agent = fixture->agent;
+    int calls = 0;
+
+    settle(fixture);
+    assert_true(agent_is_settled(agent));
+    agent->on_unsettled = count_call;
+    agent->context = &calls;
+    fixture->http.replica.failure = REPLICA_ENOLEADER;
+    register_role(fixture, "replica");
+    for (int i = 0; i < 30000 && calls == 0; i++) {
+        (void)uv_run(&fixture->http.loop, UV_RUN_NOWAIT);
+        (void)usleep(1000);
+    }
+    assert_int_equal(calls, 1);
+    assert_false(agent_is_settled(agent));
+
+    /* However long the outage lasts, the next attempt is never far away. */
+    for (int i = 0; i < 8; i++) {
+        agent->retry_at_ms = 0;
+        compare_now(fixture);
+    }
+    assert_true(agent->retry_at_ms <= uv_now(&fixture->http.loop) + 1500);
+    assert_false(agent_is_settled(agent));
+
+    fixture->http.replica.failure = REPLICA_OK;
+    while (!agent_is_settled(agent)) {
+        (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
+    }
+    assert_role(fixture, "replica");
+    assert_int_equal(calls, 1);
+}
+
+static void a_script_with_too_many_arguments_is_rejected(void **state)
+{
+    struct fixture *fixture = *state;
+    struct errmsg err = {""};
+    json_t *json = json_pack("{s:s, s:s, s:[]}", "Name", "c", "Interval", "1h", "Args");
+    json_t *args = json_object_get(json, "Args");
+
+    fixture->agent->scripts.remote = true;
+    for (int i = 0; i <= SCRIPT_ARGS_MAX; i++) {
+        assert_int_equal(json_array_append_new(args, json_string("/bin/true")), 0);
+    }
+    assert_int_equal(agent_check_register(fixture->agent, NULL, json, &err), AGENT_EINVAL);
+    assert_string_equal(err.text, "Invalid check: Args has 257 elements (limit: 256)");
+    assert_int_equal(fixture->agent->check_count, 0);
+    assert_int_equal(json_array_remove(args, 0), 0);
+    assert_int_equal(agent_check_register(fixture->agent, NULL, json, &err), AGENT_OK);
+    json_decref(json);
 }
 
 static void write_file(const struct fixture *fixture, const char *name, const char *text)
@@ -946,6 +1157,11 @@ int main(void)
         TEST(what_the_catalog_lost_comes_back),
         TEST(a_node_that_leaves_does_not_come_back),
         TEST(tags_changed_in_the_catalog_win_with_tag_override_only),
+        TEST(restored_tags_lose_and_later_ones_win),
+        TEST(an_unsent_registration_wins_after_a_restart),
+        TEST(a_delayed_write_does_not_bring_old_tags_back),
+        TEST(an_overdue_write_unsettles_the_agent),
+        TEST(a_script_with_too_many_arguments_is_rejected),
         TEST(tags_on_their_way_are_not_overridden),
         TEST(registrations_survive_a_restart),
         TEST(checks_keep_their_status_over_a_restart),

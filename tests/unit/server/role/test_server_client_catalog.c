@@ -18,7 +18,8 @@ struct fixture {
     struct port *port;
     struct upstream *upstream;
     struct client_catalog catalog;
-    char said[1024]; /* the callbacks so far, one per line */
+    struct agent *agent; /* NULL unless the test starts one */
+    char said[1024];     /* the callbacks so far, one per line */
 };
 
 static void say(struct fixture *fixture, const char *format, ...)
@@ -75,6 +76,7 @@ static int fixture_teardown(void **state)
 {
     struct fixture *fixture = *state;
 
+    agent_free(fixture->agent);
     client_catalog_deinit(&fixture->catalog);
     upstream_free(fixture->upstream);
     http_server_drain(fixture->http.server.http, 0, NULL, NULL);
@@ -220,15 +222,130 @@ static void all_is_answered_at_the_end(void **state)
     turns(&fixture->http, 20);
     assert_string_equal(fixture->said, "");
     client_catalog_deinit(&fixture->catalog);
-    assert_string_equal(fixture->said, "done the agent stops\nfailed: the agent stops\n"
-                                       "failed: the agent stops\nfailed: the agent stops\n"
-                                       "failed: the agent stops\n");
+    assert_string_equal(fixture->said,
+                        "done the agent is shutting down\nfailed: the agent is shutting down\n"
+                        "failed: the agent is shutting down\nfailed: the agent is shutting down\n"
+                        "failed: the agent is shutting down\n");
+}
+
+/* --- watching --- */
+
+/* Writes a service into the catalog, bypassing the agent. */
+static void catalog_write(struct fixture *fixture, const char *node, uint32_t port)
+{
+    const struct catalog_registration registration = {
+        .node = {.name = slice_from_text(node), .address = SLICE_LITERAL("10.0.0.1")},
+        .skip_node_update = true,
+        .has_service = true,
+        .service = {
+            .id = SLICE_LITERAL("foreign"), .name = SLICE_LITERAL("foreign"), .port = port}};
+    struct buffer command = {0};
+    struct command_result result;
+
+    command_encode_register(&command, &registration);
+    fake_apply(&fixture->http.replica, &command, &result);
+    assert_int_equal(result.status, COMMAND_DONE);
+    buffer_deinit(&command);
+}
+
+static bool is_repaired(struct fixture *fixture)
+{
+    return fake_service_says(&fixture->http.replica, "node1", "foreign")[0] == '\0';
+}
+
+/* Runs the loop until the watch pauses, and returns the length of the pause. */
+static uint64_t await_pause(struct fixture *fixture)
+{
+    turn_until(&fixture->http, fixture->catalog.watch == NULL);
+    return uv_timer_get_due_in(&fixture->catalog.again);
+}
+
+static void end_pause(struct fixture *fixture)
+{
+    if (fixture->catalog.watch == NULL) {
+        fixture->catalog.again.timer_cb(&fixture->catalog.again);
+    }
+}
+
+/* Ends any pause, and returns whether the watch is waiting for the next change. */
+static bool watch_waits(struct fixture *fixture)
+{
+    end_pause(fixture);
+    return fixture->catalog.watched_index != 0 && fixture->catalog.watched_hash != 0;
+}
+
+static void start_agent(struct fixture *fixture)
+{
+    static char address[] = "10.0.0.1";
+    const struct agent_options options = {.loop = &fixture->http.loop,
+                                          .config = &fixture->http.config,
+                                          .node_id = "99999999-2222-3333-4444-555555555555",
+                                          .catalog = client_catalog_of(&fixture->catalog)};
+    struct errmsg err = {""};
+
+    fixture->http.config.advertise_addr = address;
+    assert_int_equal(agent_new(&options, &fixture->agent, &err), AGENT_OK);
+    turn_until(&fixture->http, agent_is_settled(fixture->agent));
+    client_catalog_watch(&fixture->catalog, fixture->agent, "node1");
+    turn_until(&fixture->http, watch_waits(fixture));
+}
+
+/* Regression test: changes of other nodes doubled the pause of the watch up to a minute, so that
+ * the agent missed a restore for that long. Only a fight for the node may lengthen the pause. */
+static void the_watch_backs_off_only_from_repeated_repairs(void **state)
+{
+    struct fixture *fixture = *state;
+    struct errmsg err = {""};
+    uint64_t pause_ms = 0;
+
+    start_agent(fixture);
+    for (uint32_t i = 1; i <= 8; i++) {
+        json_t *json = json_pack("{s:s, s:i}", "Name", "own", "Port", (int)i);
+
+        assert_int_equal(agent_service_register(fixture->agent, NULL, json, false, &err), AGENT_OK);
+        json_decref(json);
+        assert_true(await_pause(fixture) <= 500);
+        catalog_write(fixture, "other", i);
+        turn_until(&fixture->http, watch_waits(fixture));
+    }
+    for (uint32_t i = 1; i <= 50 && pause_ms <= 2000; i++) {
+        turn_until(&fixture->http, watch_waits(fixture));
+        catalog_write(fixture, "node1", i);
+        turn_until(&fixture->http, is_repaired(fixture));
+        end_pause(fixture);
+        pause_ms = await_pause(fixture);
+    }
+    assert_true(pause_ms > 2000);
+}
+
+/* Regression test: the blocking query moved to the rebuilt cluster with an index that was too high
+ * for it, and the agent did not notice that its services were gone. */
+static void the_watch_starts_again_on_a_new_connection(void **state)
+{
+    struct fixture *fixture = *state;
+
+    start_agent(fixture);
+    turns(&fixture->http, 50);
+    end_pause(fixture);
+    upstream_cancel(fixture->catalog.watch);
+    fixture->catalog.watch = NULL;
+    fixture->catalog.watched_index = 1000000;
+    end_pause(fixture);
+    turns(&fixture->http, 50);
+    catalog_write(fixture, "node1", 1);
+    set_servers(fixture, 0);
+    set_servers(fixture, 1);
+    turn_until(&fixture->http, is_repaired(fixture));
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(what_is_written_is_read_again, fixture_setup,
+                                        fixture_teardown),
+        cmocka_unit_test_setup_teardown(the_watch_backs_off_only_from_repeated_repairs,
+                                        fixture_setup, fixture_teardown),
+        cmocka_unit_test_setup_teardown(the_watch_starts_again_on_a_new_connection, fixture_setup,
                                         fixture_teardown),
         cmocka_unit_test_setup_teardown(a_refusal_is_no_failure, fixture_setup, fixture_teardown),
         cmocka_unit_test_setup_teardown(all_is_answered_at_the_end, fixture_setup,

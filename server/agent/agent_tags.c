@@ -1,0 +1,100 @@
+/* Decides whose tags win for a service with EnableTagOverride. Tags that another program sets after
+ * the last registration win. Older tags lose, even if they reach the catalog later through a
+ * restore or a delayed write. They could otherwise name a former primary indefinitely. */
+
+#include "kv/util/hash.h"
+#include "server/agent/agent_internal.h"
+
+static uint64_t tags_hash(struct strings tags)
+{
+    return hash_slice(HASH_INITIAL, tags.packed);
+}
+
+void agent_tags_registered(struct agent_service *service, const struct buffer *encoded)
+{
+    struct catalog_service record;
+
+    service->unconfirmed = true;
+    if (catalog_service_decode(buffer_slice(encoded), &record) &&
+        !slice_equal(record.tags.packed, service->record.tags.packed)) {
+        service->replaced_tags = tags_hash(service->record.tags);
+    }
+}
+
+void agent_tags_confirmed(struct agent *agent, struct agent_service *service)
+{
+    const bool changed = service->unconfirmed;
+
+    service->unconfirmed = false;
+    if (changed && service->record.enable_tag_override) {
+        agent_service_keep(agent, service);
+    }
+}
+
+/* Returns whether the catalog's tags, which differ from the local ones, were set later. */
+static bool tags_are_newer(const struct agent *agent, const struct agent_service *service,
+                           const struct catalog_service *theirs)
+{
+    const bool stray = uv_now(agent->loop) < service->stray_until_ms &&
+                       tags_hash(theirs->tags) == service->replaced_tags;
+
+    return !service->unconfirmed && !stray && theirs->modify_index > service->catalog_index;
+}
+
+/* Saves adopted tags, so that they still win over restored ones after a restart. If that fails, the
+ * saved definition keeps its previous tags. */
+static void tags_keep(struct agent *agent, struct agent_service *service)
+{
+    static const char *const own[] = {"Tags", NULL};
+    json_t *definition = agent_definition_copy_without(service->definition, own);
+    json_t *list = json_array();
+    struct reader it = reader_from(service->record.tags.packed);
+    bool whole = definition != NULL && list != NULL;
+
+    for (uint32_t i = 0; whole && i < service->record.tags.count; i++) {
+        const struct slice tag = reader_string(&it);
+
+        whole = json_array_append_new(list, json_stringn(tag.data, tag.size)) == 0;
+    }
+    if (whole && json_object_set(definition, "Tags", list) == 0) {
+        json_decref(service->definition);
+        service->definition = json_incref(definition);
+        agent_service_keep(agent, service);
+    }
+    json_decref(list);
+    json_decref(definition);
+}
+
+bool agent_tags_compare(struct agent *agent, struct agent_service *service,
+                        const struct catalog_service *theirs)
+{
+    struct catalog_service changed = service->record;
+    struct buffer encoded = {0};
+
+    if (!service->record.enable_tag_override) {
+        return true;
+    }
+    if (slice_equal(service->record.tags.packed, theirs->tags.packed)) {
+        service->catalog_index = theirs->modify_index;
+        agent_tags_confirmed(agent, service);
+        return true;
+    }
+    if (!tags_are_newer(agent, service, theirs)) {
+        service->catalog_index = 0; /* The indexes may have started again in a new cluster. */
+        if (!service->unconfirmed) {
+            service->unconfirmed = true;
+            agent_service_keep(agent, service);
+        }
+        return true;
+    }
+    changed.tags = theirs->tags;
+    catalog_service_encode(&encoded, &changed);
+    if (encoded.failed) {
+        buffer_deinit(&encoded);
+        return false;
+    }
+    agent_service_set_record(agent, service, &encoded);
+    service->catalog_index = theirs->modify_index;
+    tags_keep(agent, service);
+    return true;
+}

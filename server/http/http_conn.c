@@ -239,6 +239,14 @@ void http_body_unref(struct http_body *body)
 
 /* This closes only the write side and keeps reading for a short time. A full close with unread
  * input would reset the connection, and the client could lose the response. */
+/* Returns true if a client that waited for "100 Continue" may still send a small body. Consul keeps
+ * such a connection open until the body arrives, although its response says "Connection: close". */
+static bool conn_may_get_body(const struct http_conn *conn)
+{
+    return http_conn_body_is_uncertain(conn) && conn->request.has_content_length &&
+           conn->request.content_length <= HTTP_DRAIN_BYTES_MAX;
+}
+
 void http_conn_linger(struct http_conn *conn)
 {
     conn->state = HTTP_CONN_LINGER;
@@ -249,8 +257,10 @@ void http_conn_linger(struct http_conn *conn)
         http_conn_close(conn);
         return;
     }
-    (void)stream_shutdown(
-        &conn->stream); /* This fails only after a reset, which the next read reports. */
+    if (!conn_may_get_body(conn)) {
+        /* This fails only after a reset, which the next read reports. */
+        (void)stream_shutdown(&conn->stream);
+    }
     http_conn_set_deadline(conn, HTTP_LINGER_TIMEOUT_MS);
 }
 
@@ -500,6 +510,9 @@ static void conn_on_input(struct http_conn *conn, size_t count)
     switch (conn->state) {
     case HTTP_CONN_LINGER:
         buffer_clear(&conn->in);
+        if (conn->raw_bytes == 0 && conn_may_get_body(conn)) {
+            (void)stream_shutdown(&conn->stream); /* http_conn_linger postponed this. */
+        }
         conn->raw_bytes += count;
         if (conn->raw_bytes > HTTP_LINGER_BYTES_MAX) {
             http_conn_close(conn);

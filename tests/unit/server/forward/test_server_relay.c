@@ -443,6 +443,7 @@ static void test_a_response_before_an_expected_body_closes_the_connection(void *
         client_send(&relay->fixture, &client, requests[i]);
         client_expect(&relay->fixture, &client, "\r\nDate: ", 1);
         assert_int_equal(count_text(&client, "Connection: close\r\n"), 1);
+        client_send(&relay->fixture, &client, "G");
         client_expect_close(&relay->fixture, &client);
         client_close(&client);
     }

@@ -137,7 +137,7 @@ def test_a_dead_server_is_given_up_and_disturbs_nobody_when_it_returns():
         cluster.wait_members()
         assert cluster.wait_leader() is leader
         assert leader.get_json("/v1/agent/self")["Stats"]["raft"]["term"] == term
-        assert leader.get_json("/v1/operator/autopilot/state")["Healthy"] in (True, False)
+        wait_for("a healthy state", lambda: leader.get_json("/v1/operator/autopilot/state")["Healthy"], 60)
         wait_for("health", lambda: leader.get_json("/v1/operator/autopilot/health")["Healthy"], 60)
 
 

@@ -56,6 +56,7 @@ static int daemon_prepare(struct daemon_life *life, struct errmsg *err)
          (daemon->config->server && process_mark_folder(dir, err) != 0))) {
         return -1;
     }
+    daemon->restarted = process_has_run(dir);
     const int rc = process_choose_node_id(dir, daemon->config->node_id, daemon->config->server,
                                           &daemon->node_id, err);
 

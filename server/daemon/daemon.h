@@ -65,6 +65,7 @@ struct daemon {
     void *context;
     uv_loop_t *loop;
     struct config *config;
+    bool restarted; /* An earlier process has used the data directory. */
     struct uuid node_id;
     char node_id_text[UUID_TEXT_BYTES + 1];
     /* The original limit on open files, which child processes get; 0 if it is unknown. */

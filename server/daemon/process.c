@@ -220,6 +220,15 @@ static bool process_goes_on(bool must_keep, const struct errmsg *err)
     return !must_keep;
 }
 
+bool process_has_run(const char *data_dir)
+{
+    struct uuid kept = {{0}};
+    struct errmsg err;
+
+    return data_dir != NULL && process_read_node_id(data_dir, &kept, &err) == 0 &&
+           !uuid_is_zero(&kept);
+}
+
 int process_choose_node_id(const char *data_dir, const char *configured, bool must_keep,
                            struct uuid *id, struct errmsg *err)
 {

@@ -37,6 +37,8 @@ int process_make_folder(const char *path, struct errmsg *err);
  * lock is held until the caller closes `*lock_fd` or the process exits. Returns 0, or -1 with `err`
  * set. The caller must close `*lock_fd` if it is not -1, even after a failure. */
 int process_lock_folder(const char *path, int *lock_fd, struct errmsg *err);
+/* Returns true if an earlier process has saved a node ID in `data_dir`, which may be NULL. */
+bool process_has_run(const char *data_dir);
 /* Sets `*id` to the node ID. It uses `configured`, or else the ID in data_dir, or else a new random
  * ID, and saves the result in data_dir. `data_dir` and `configured` may be NULL.
  *

@@ -15,18 +15,7 @@ enum {
     STEP_ENTRIES = 4096,
     STEP_EVENTS = 16,
     CLUES_REACH = 4096, /* number of clues examined before and after each event */
-    FLAPPING_MS = 10 * 60 * 1000,
     RECENT_MS = 2 * 60 * 1000,
-    /* A node may be marked failed up to this long after its session expired. */
-    VERDICT_MS = 30 * 1000,
-    SLACK_MS = 3000, /* tolerated difference between the clocks of two machines */
-};
-
-struct clue {
-    uint64_t id, time_ms, since_ms;
-    struct slice node, check;
-    enum journal_kind kind;
-    bool critical;
 };
 
 struct event {
@@ -44,6 +33,7 @@ struct inquiry {
     struct event events[EXPLAIN_EVENTS_MAX]; /* ring buffer during the scan, sorted afterwards */
     size_t count;       /* number of events found; capped at EXPLAIN_EVENTS_MAX after the scan */
     uint64_t begins_ms; /* time of the oldest journal entry */
+    const struct clue *of_node[2 * CLUES_REACH]; /* the clues about the current event's node */
 };
 
 static void put_time(struct buffer *out, const char *name, uint64_t ms)
@@ -149,14 +139,19 @@ static int inquiry_collect(struct inquiry *inquiry)
         }
         inquiry->index = entry.index > inquiry->index ? entry.index : inquiry->index;
         if (is_clue) {
+            const struct slice *text = entry.text;
             const struct clue clue = {
-                entry.id,
-                entry.time_ms,
-                entry.since_ms,
-                entry.text[JOURNAL_NODE],
-                entry.text[JOURNAL_CHECK],
-                entry.kind,
-                slice_equal(entry.text[JOURNAL_STATUS], SLICE_LITERAL("critical"))};
+                .id = entry.id,
+                .index = entry.index,
+                .time_ms = entry.time_ms,
+                .since_ms = entry.since_ms,
+                .node = text[JOURNAL_NODE],
+                .check = text[JOURNAL_CHECK],
+                .kind = entry.kind,
+                .critical = slice_equal(text[JOURNAL_STATUS], SLICE_LITERAL("critical")),
+                .from_agent = text[JOURNAL_AGENT].size > 0 &&
+                              slice_equal_nocase(text[JOURNAL_AGENT], text[JOURNAL_NODE]),
+                .of_server = slice_equal(text[JOURNAL_DETAIL], SLICE_LITERAL("server"))};
 
             buffer_append(&inquiry->clues, &clue, sizeof(clue));
         }
@@ -183,94 +178,66 @@ static struct journal_entry inquiry_get(const struct inquiry *inquiry, uint64_t 
 
 /* --- matching events with clues --- */
 
-/* The journal IDs of the related entries. The fields correspond to those of struct explain_case. */
-struct matches {
-    uint64_t member, back, pause, stop, check, election, missed;
-    struct slice check_id;
-    unsigned flaps;
-};
-
-/* Updates `found` with one clue about the entry's node. Clues must be passed oldest first. */
-static void match_node(struct matches *found, const struct journal_entry *entry,
-                       const struct clue *clue)
+static int compare_clues(const void *left, const void *right)
 {
-    const bool before = clue->id <= entry->id;
-    /* A clue from before the last renewal cannot explain why the session ended. If the entry has no
-     * renewal time, clues older than VERDICT_MS are treated the same way. */
-    const bool over =
-        before && (entry->since_ms != 0 ? clue->time_ms < entry->since_ms
-                                        : clue->time_ms + VERDICT_MS < entry->time_ms);
+    const struct clue *a = *(const struct clue *const *)left;
+    const struct clue *b = *(const struct clue *const *)right;
 
-    if (clue->kind == JOURNAL_NODE_PAUSED && clue->since_ms < entry->time_ms &&
-        clue->time_ms + SLACK_MS > entry->time_ms) {
-        found->pause = clue->id;
-    } else if (clue->kind == JOURNAL_AGENT_STOPPED && before && !over) {
-        found->stop = clue->id;
-    } else if (clue->kind == JOURNAL_MEMBER_ALIVE) {
-        if (over) {
-            found->member = found->back = 0;
-        } else if (found->member != 0 && found->back == 0) {
-            found->back = clue->id;
-        }
-    } else if (is_of_member(clue->kind)) {
-        if (before || (found->member == 0 && found->check == 0 &&
-                       clue->time_ms < entry->time_ms + VERDICT_MS)) {
-            found->member = clue->id;
-            found->back = 0;
-        }
-    } else if (clue->kind == JOURNAL_CHECK_CHANGED && before) {
-        found->flaps += clue->time_ms + FLAPPING_MS > entry->time_ms &&
-                        slice_equal_nocase(clue->check, entry->text[JOURNAL_CHECK]);
-        if (clue->critical && clue->time_ms + RECENT_MS > entry->time_ms &&
-            clue->time_ms > entry->since_ms) {
-            found->check = clue->id;
-            found->check_id = clue->check;
-        } else if (slice_equal_nocase(clue->check, found->check_id)) {
-            found->check = 0;
-        }
-    }
+    return a->time_ms != b->time_ms ? (a->time_ms > b->time_ms ? 1 : -1)
+                                    : (a->id > b->id) - (a->id < b->id);
 }
 
-static void inquiry_put_event(const struct inquiry *inquiry, const struct event *event,
-                              struct buffer *out)
+/* Fills in the entries that are related to found->entry. */
+static void inquiry_match(struct inquiry *inquiry, const struct event *event,
+                          struct explain_case *found)
 {
     const struct clue *clues = (const void *)inquiry->clues.data;
     const size_t count = inquiry->clues.size / sizeof(*clues);
-    const struct journal_entry entry = inquiry_get(inquiry, event->id);
-    struct matches found = {0};
+    const struct journal_entry *entry = &found->entry;
+    uint64_t election = 0, missed = 0;
+    size_t own = 0;
+    bool sorted = true;
 
     for (size_t i = event->clues > CLUES_REACH ? event->clues - CLUES_REACH : 0;
          i < count && i < event->clues + CLUES_REACH; i++) {
         const struct clue *clue = &clues[i];
-        const bool recent = clue->time_ms + RECENT_MS > entry.time_ms;
+        const bool recent = clue->time_ms + RECENT_MS > entry->time_ms;
 
-        if (clue->kind == JOURNAL_LEADER_ELECTED && recent && clue->time_ms <= entry.time_ms) {
-            found.election = clue->id;
-        } else if (clue->kind == JOURNAL_LEADER_MISSED && clue->since_ms < entry.time_ms &&
-                   clue->time_ms + SLACK_MS > entry.time_ms &&
-                   clue->time_ms < entry.time_ms + SLACK_MS) {
-            found.missed = clue->id;
-        } else if (slice_equal_nocase(clue->node, entry.text[JOURNAL_NODE])) {
-            match_node(&found, &entry, clue);
+        if (clue->kind == JOURNAL_LEADER_ELECTED && recent && clue->time_ms <= entry->time_ms) {
+            election = clue->id;
+        } else if (clue->kind == JOURNAL_LEADER_MISSED && clue->since_ms < entry->time_ms &&
+                   clue->time_ms + SLACK_MS > entry->time_ms &&
+                   clue->time_ms < entry->time_ms + SLACK_MS) {
+            missed = clue->id;
+        } else if (slice_equal_nocase(clue->node, entry->text[JOURNAL_NODE])) {
+            sorted &= own == 0 || inquiry->of_node[own - 1]->time_ms <= clue->time_ms;
+            inquiry->of_node[own++] = clue;
         }
     }
+    if (!sorted) { /* An entry was written late, for example because there was no leader. */
+        qsort((void *)inquiry->of_node, own, sizeof(const struct clue *), compare_clues);
+    }
+    explain_weigh(entry, inquiry->of_node, own, &found->findings);
+    for (size_t i = 0; i < found->findings.evidence_count; i++) {
+        found->evidence[i] = inquiry_get(inquiry, found->findings.evidence[i]);
+    }
+    found->election = inquiry_get(inquiry, election);
+    found->missed = inquiry_get(inquiry, missed);
+    found->sees_node =
+        caller_sees(inquiry->question.caller, entry->text[JOURNAL_NODE], SLICE_EMPTY);
+}
+
+static void inquiry_put_event(struct inquiry *inquiry, const struct event *event,
+                              struct buffer *out)
+{
+    struct explain_case found = {.entry = inquiry_get(inquiry, event->id)};
+
+    inquiry_match(inquiry, event, &found);
     json_open(out, '{');
-    put_time(out, "Time", entry.time_ms);
-    explain_put_words(out, &(struct explain_case){
-                               .entry = entry,
-                               .member = inquiry_get(inquiry, found.member),
-                               .back = inquiry_get(inquiry, found.back),
-                               .pause = inquiry_get(inquiry, found.pause),
-                               .stop = inquiry_get(inquiry, found.stop),
-                               .check = inquiry_get(inquiry, found.check),
-                               .election = inquiry_get(inquiry, found.election),
-                               .missed = inquiry_get(inquiry, found.missed),
-                               .flaps = found.flaps,
-                               .sees_node = caller_sees(inquiry->question.caller,
-                                                        entry.text[JOURNAL_NODE], SLICE_EMPTY),
-                           });
+    put_time(out, "Time", found.entry.time_ms);
+    explain_put_words(out, &found);
     json_member(out, "Entry");
-    explain_put_entry(out, &entry);
+    explain_put_entry(out, &found.entry);
     buffer_append_char(out, '}');
 }
 

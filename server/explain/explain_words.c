@@ -51,9 +51,6 @@ static const char *const summaries[JOURNAL_KINDS] = {
 };
 
 static const struct verdict causes[JOURNAL_CAUSES] = {
-    [JOURNAL_TTL_EXPIRED] =
-        {NULL, "the session was not renewed in time",
-         "Check the log of the session's client on {Node}, starting at the last renewal."},
     [JOURNAL_DESTROYED] = {NULL, "a client destroyed the session", NULL},
     [JOURNAL_CHECK_CRITICAL] =
         {NULL, "the session depends on a health check that became critical",
@@ -108,6 +105,9 @@ static const struct verdict silent = {
     "the client stopped renewing the session, although the agent on {Node} was still running",
     "The client process (for example, Patroni) crashed or hung. Check its log on {Node}, and check "
     "the kernel log for out-of-memory kills."};
+static const struct verdict unknown = {
+    "unknown", "the session was not renewed in time, for an unknown reason",
+    "Check the log of the session's client on {Node}, starting at the last renewal."};
 static const struct verdict flapping = {"check-flapping", "check {Check} is flapping",
                                         "Increase the check's timeout or failures_before_critical, "
                                         "and do not make sessions depend on this check."};
@@ -197,7 +197,7 @@ static bool is_of_silence(const struct explain_case *found)
 
     return entry->cause == JOURNAL_TTL_EXPIRED || entry->cause == JOURNAL_NODE_FAILED ||
            entry->kind == JOURNAL_MEMBER_FAILED ||
-           (entry->cause == JOURNAL_NODE_REMOVED && found->member.index == entry->index);
+           (entry->cause == JOURNAL_NODE_REMOVED && found->findings.node_left);
 }
 
 static const struct verdict *judge(const struct explain_case *found)
@@ -208,67 +208,96 @@ static const struct verdict *judge(const struct explain_case *found)
         (entry->since_ms == 0 || is_outage(entry))) {
         return &outage;
     }
-    if (found->flaps >= FLAPS_MIN &&
+    if (found->findings.flaps >= FLAPS_MIN &&
         slice_equal(entry->text[JOURNAL_STATUS], SLICE_LITERAL("critical"))) {
         return &flapping;
     }
     if (!is_of_silence(found)) {
         return &causes[entry->cause];
     }
-    if (found->pause.id != 0) {
-        return &paused;
-    }
-    if (found->stop.id != 0 && found->check.id < found->stop.id) {
+    switch (found->findings.blame) {
+    case BLAME_CLIENT:
+        return &silent;
+    case BLAME_STOP:
         return &stopped;
+    case BLAME_PAUSE:
+        return &paused;
+    case BLAME_HOST:
+        return &unreachable;
+    case BLAME_SERVER:
+        return entry->kind == JOURNAL_MEMBER_FAILED ? &unreachable : &server_gone;
+    case BLAME_UNKNOWN:
+        break;
     }
-    if (found->member.id != 0) {
-        const bool server =
-            entry->kind != JOURNAL_MEMBER_FAILED &&
-            slice_equal(found->member.text[JOURNAL_DETAIL], SLICE_LITERAL("server"));
-
-        return found->member.kind == JOURNAL_MEMBER_LEFT ? &stopped
-               : server                                  ? &server_gone
-                                                         : &unreachable;
-    }
-    /* If the agent reported a check after the last renewal, it was running and could reach a
-     * server. The client itself must therefore have stopped renewing. */
-    return found->check.id != 0 && entry->cause == JOURNAL_TTL_EXPIRED ? &silent
-                                                                       : &causes[entry->cause];
+    return entry->cause == JOURNAL_TTL_EXPIRED ? &unknown : &causes[entry->cause];
 }
 
+static bool is_restart(const struct journal_entry *entry)
+{
+    return entry->kind == JOURNAL_MEMBER_ALIVE &&
+           slice_equal(entry->text[JOURNAL_DETAIL], SLICE_LITERAL("restarted"));
+}
+
+/* Returns the template that presents an entry as evidence for another entry. */
+static const char *evidence_sentence(const struct journal_entry *entry)
+{
+    switch (entry->kind) {
+    case JOURNAL_CHECK_CHANGED:
+        return "Check {Check} became critical[ {When}][: {Detail}]";
+    case JOURNAL_AGENT_STOPPED:
+        return "The agent on {Node} reported a shutdown request[ {When}].";
+    case JOURNAL_MEMBER_ALIVE:
+        return is_restart(entry) ? "The agent on {Node} was running again[ {When}]."
+                                 : "{Node} became reachable[ {When}].";
+    case JOURNAL_MEMBER_LEFT:
+        return "{Node} left the cluster[ {When}].";
+    case JOURNAL_MEMBER_FAILED:
+        return "The Raft leader {Server} marked {Node} as failed[ {When}][: {Witnesses} could not "
+               "reach it].";
+    case JOURNAL_NODE_PAUSED:
+        return "{Node} resumed[ {When}] and reported that it had been paused for {Span}.";
+    case JOURNAL_LEADER_ELECTED:
+        return "[{Node} became the Raft leader {When}, after {Span} without a leader. The election "
+               "restarted all session TTLs.]";
+    default:
+        return "";
+    }
+}
+
+/* Appends the evidence in the order in which it happened. */
 static void put_silence(struct buffer *out, const struct explain_case *found)
 {
     const struct journal_entry *entry = &found->entry;
+    const struct journal_entry *election = &found->election;
+    /* An election before the last renewal had no effect on the session. */
+    bool elected = entry->cause == JOURNAL_TTL_EXPIRED && election->time_ms > entry->since_ms;
 
     if (entry->cause == JOURNAL_TTL_EXPIRED) {
+        put_line(out, found, entry,
+                 "The session's TTL was {TTL}. A session expires after twice its TTL.");
         put_line(out, found, entry,
                  entry->since_ms != 0 ? "The session was last renewed {Span} earlier[, from "
                                         "{Address}][, through agent {Agent}][, on server {Server}]."
                                       : "The Raft leader[ {Server}] had received no renewal since "
                                         "it was elected or the session was created.");
-        put_line(out, found, entry,
-                 "The session's TTL was {TTL}. A session expires after twice its TTL.");
-        put_line(out, found, &found->check, "Check {Check} became critical[ {When}][: {Detail}]");
-        put_line(out, found, &found->election,
-                 "[{Node} became the Raft leader {When}, after {Span} without a leader. The "
-                 "election restarted all session TTLs.]");
     } else if (entry->cause == JOURNAL_NODE_FAILED) {
         put_line(out, found, entry,
                  "The session depended on the serfHealth check, so it ended immediately, "
                  "regardless of its TTL.");
     }
-    put_line(out, found, &found->stop, "The agent on {Node} reported a shutdown request[ {When}].");
-    if (found->member.id == 0 && found->sees_node) {
+    for (size_t i = 0; i < found->findings.evidence_count; i++) {
+        if (elected && election->time_ms <= found->evidence[i].time_ms) {
+            put_line(out, found, election, evidence_sentence(election));
+            elected = false;
+        }
+        put_line(out, found, &found->evidence[i], evidence_sentence(&found->evidence[i]));
+    }
+    if (elected) {
+        put_line(out, found, election, evidence_sentence(election));
+    }
+    if (!found->findings.node_failed && found->sees_node) {
         put_line(out, found, entry, "The servers did not mark {Node} as failed.");
     }
-    put_line(out, found, &found->member,
-             found->member.kind == JOURNAL_MEMBER_LEFT
-                 ? "{Node} left the cluster[ {When}]."
-                 : "The Raft leader {Server} marked {Node} as failed[ {When}][: {Witnesses} could "
-                   "not reach it].");
-    put_line(out, found, &found->pause,
-             "{Node} resumed[ {When}] and reported that it had been paused for {Span}.");
-    put_line(out, found, &found->back, "{Node} became reachable again[ {When}].");
 }
 
 static void put_evidence(struct buffer *out, const struct explain_case *found,
@@ -291,7 +320,8 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
     }
     if (verdict == &flapping) {
         json_next(out);
-        buffer_printf(out, "\"The check changed status %u times in ten minutes.\"", found->flaps);
+        buffer_printf(out, "\"The check changed status %u times in ten minutes.\"",
+                      found->findings.flaps);
     }
 }
 
@@ -303,7 +333,8 @@ void explain_put_words(struct buffer *out, const struct explain_case *found)
 
     json_member_text(out, "Cause",
                      verdict->name != NULL ? verdict->name : journal_cause_names[entry->cause]);
-    say(&text, summaries[entry->kind], entry, 0);
+    say(&text, is_restart(entry) ? "The agent on {Node} restarted" : summaries[entry->kind], entry,
+        0);
     if (verdict->reason != NULL) {
         buffer_append_text(&text, ": ");
         say(&text, verdict->reason, entry, 0);

@@ -24,6 +24,7 @@ struct client {
     /* The length and the end of a pause that has not been reported to the servers yet. paused_ms is
      * 0 if there is none. */
     uint64_t paused_ms, woken_ms;
+    bool restart_noted; /* A server has responded to the note that this agent has restarted. */
 };
 
 /* Passes all servers that may be alive to upstream, which finds out which of them respond. */
@@ -134,9 +135,18 @@ static void client_on_noted(void *context, const struct upstream_answer *answer)
     }
 }
 
+static void client_on_restart_noted(void *context, const struct upstream_answer *answer)
+{
+    struct client *client = context;
+
+    client->telling = NULL;
+    client->restart_noted = answer->status != 0; /* Version 0.3.0 responds with 404. */
+}
+
 /* Sends a journal note, if a server is connected and no other note or coordinate update is in
  * progress. */
-static void client_note(struct client *client, const char *target)
+static void client_note(struct client *client, const char *target,
+                        void (*done)(void *context, const struct upstream_answer *answer))
 {
     const struct upstream_request request = {
         .method = "PUT",
@@ -145,7 +155,7 @@ static void client_note(struct client *client, const char *target)
         .body = SLICE_EMPTY};
 
     if (client->telling == NULL && upstream_server_name(client->upstream) != NULL) {
-        client->telling = upstream_call(client->upstream, &request, client_on_noted, client);
+        client->telling = upstream_call(client->upstream, &request, done, client);
     }
 }
 
@@ -157,7 +167,8 @@ static void client_end(void *context)
         agent_retire(client->daemon.agent);
         membership_leave(client->daemon.membership, client_on_left, client);
     } else {
-        client_note(client, "/v1/internal/note"); /* Shutdown does not wait for the response. */
+        /* Shutdown does not wait for the response. */
+        client_note(client, "/v1/internal/note", client_on_noted);
         daemon_drain(&client->daemon);
     }
 }
@@ -214,7 +225,8 @@ static void client_tell_coordinate(void *context)
 }
 
 /* Reports pauses of this process to the journal. To other nodes, a paused machine looks the same as
- * a network partition, so only this agent can tell the difference. */
+ * a network partition, so only this agent can tell the difference. Also reports a restart, which
+ * can be too quick for gossip to notice. */
 static void client_tick(void *context, uint64_t elapsed_ms)
 {
     struct client *client = context;
@@ -228,7 +240,10 @@ static void client_tick(void *context, uint64_t elapsed_ms)
     if (client->paused_ms > 0) {
         (void)snprintf(target, sizeof(target), "/v1/internal/note?paused=%" PRIu64 "&ago=%" PRIu64,
                        client->paused_ms, duration_since_ms(client->woken_ms, now_ms));
-        client_note(client, target);
+        client_note(client, target, client_on_noted);
+    }
+    if (client->daemon.restarted && !client->restart_noted) {
+        client_note(client, "/v1/internal/restarted", client_on_restart_noted);
     }
 }
 

@@ -474,6 +474,22 @@ static void internal_note(struct http_request *request)
     }
 }
 
+/* Records in the journal that a client agent is running again. The entry has a kind that version
+ * 0.3.0 can store. It needs its own path, because that version reads any other note as a stop. */
+
+static void internal_restarted(struct http_request *request)
+{
+    const struct journal_entry note = {
+        .kind = JOURNAL_MEMBER_ALIVE,
+        .text = {
+            [JOURNAL_NODE] = v1_node_of(request), [JOURNAL_DETAIL] = SLICE_LITERAL("restarted")}};
+
+    if (http_may(request, RESOURCE_NODE, note.text[JOURNAL_NODE], ACCESS_WRITE)) {
+        replica_note(v1_of(request)->replica, &note);
+        http_reply_empty(request, 200);
+    }
+}
+
 /* Sends the permissions of the request's token, in the encoding that rights_new reads. */
 
 static void internal_rights(struct http_request *request)
@@ -500,6 +516,8 @@ const struct http_route v1_routes_internal[] = {
      .handler = internal_catalog, .agents_only = true},
     {"/v1/internal/note", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
      .handler = internal_note, .agents_only = true},
+    {"/v1/internal/restarted", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,
+     .handler = internal_restarted, .agents_only = true},
     {"/v1/internal/rights", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_ACL, HTTP_JUDGE_NAMES,
      .handler = internal_rights, .agents_only = true},
     {"/v1/internal/dump/nodes/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_NAMES,

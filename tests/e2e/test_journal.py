@@ -149,6 +149,17 @@ def test_all_servers_have_it_and_a_restore_forgets_nothing():
         wait_for("equal journals", lambda: journal(follower, "stale") == journal(leader), 60)
 
 
+def test_an_agent_reports_that_it_is_back_after_a_restart():
+    with Cluster(1) as cluster:
+        agent, server = cluster.start_agent(), cluster.servers[0]
+        cluster.wait_members()
+        wait_for("a connection", lambda: agent.request("GET", "/v1/kv/missing")[0] == 404, 60)
+        assert "restarted" not in server.cli("explain", "node", agent.name).stdout
+        agent.stop()
+        agent.start()
+        wait_for("the note", lambda: "The agent on %s restarted." % agent.name in server.cli("explain", "node", agent.name).stdout, 60)
+
+
 # --- web UI ---
 
 def test_the_page_is_small_and_where_the_configuration_wants_it():

@@ -1,0 +1,221 @@
+/* Decides from the order of events whether a node's outage can have caused a journal entry.
+ *
+ * A client must renew its session within one TTL, and the session expires after two. An outage
+ * therefore explains an expiry only if it began before the renewal was due and lasted until the
+ * expiry. If it began later, the client had already missed its renewal. If it was over by then, the
+ * client had a whole TTL left in which to renew. */
+
+#include "server/base/duration.h"
+#include "server/explain/explain_internal.h"
+
+enum {
+    /* A node is normally marked failed within DETECTION_MS of its failure, and almost always within
+     * DETECTION_SLOW_MS (docs/reference/failure-detection.md). */
+    DETECTION_MS = 15 * 1000,
+    DETECTION_SLOW_MS = 30 * 1000,
+    FLAPPING_MS = 10 * 60 * 1000,
+};
+
+/* The times of the entry that is being explained. */
+struct window {
+    uint64_t from_ms; /* the last renewal; earlier events cannot have started the silence */
+    uint64_t due_ms;  /* when the next renewal was due; equal to end_ms unless a TTL expired */
+    uint64_t end_ms;  /* the time of the entry */
+};
+
+/* A period in which the node's agent could not reach the servers. */
+struct outage {
+    const struct clue *first;  /* the stop, pause, failure or departure; NULL if there is none */
+    const struct clue *member; /* the first failure or departure, or NULL */
+    const struct clue *back;   /* the clue that ended the outage, or NULL */
+    uint64_t alive_ms;         /* the agent's last sign of life before the outage */
+};
+
+enum fit { FIT_NO, FIT_MAYBE, FIT_YES };
+
+struct weighing {
+    struct window window;
+    struct outage best; /* the outage that fits best so far */
+    enum fit fit;
+};
+
+static uint64_t earlier(uint64_t ms, uint64_t by_ms)
+{
+    return ms > by_ms ? ms - by_ms : 0;
+}
+
+static struct window window_of(const struct journal_entry *entry)
+{
+    const uint64_t end_ms = entry->time_ms;
+    struct errmsg err;
+    int64_t ttl_ns;
+
+    if (entry->cause != JOURNAL_TTL_EXPIRED ||
+        !duration_parse(entry->text[JOURNAL_TTL], &ttl_ns, &err) || ttl_ns <= 0) {
+        return (struct window){earlier(end_ms, DETECTION_SLOW_MS), end_ms, end_ms};
+    }
+    const uint64_t ttl_ms = (uint64_t)ttl_ns / 1000000;
+
+    /* A new leader does not know the last renewal. It restarted the timer two TTLs before the
+     * expiry, and the session had been renewed at most two TTLs before that. */
+    return (struct window){entry->since_ms != 0 ? entry->since_ms : earlier(end_ms, 4 * ttl_ms),
+                           earlier(end_ms, ttl_ms), end_ms};
+}
+
+/* Returns the time by which the outage had certainly begun. */
+static uint64_t outage_begun_ms(const struct outage *outage)
+{
+    return outage->first->kind == JOURNAL_NODE_PAUSED ? outage->first->since_ms
+                                                      : outage->first->time_ms;
+}
+
+static enum fit outage_fit(const struct outage *outage, const struct window *window)
+{
+    const uint64_t begun_ms = outage_begun_ms(outage);
+    const uint64_t over_ms = outage->back != NULL ? outage->back->time_ms + SLACK_MS : UINT64_MAX;
+    const enum fit lasted = over_ms >= window->end_ms ? FIT_YES : FIT_MAYBE;
+
+    if (over_ms < window->due_ms) {
+        return FIT_NO;
+    }
+    if (outage->first->kind == JOURNAL_MEMBER_FAILED && begun_ms > window->due_ms) {
+        /* The servers notice a failure only some time after it has begun. */
+        if (window->due_ms == window->end_ms || outage->alive_ms > window->due_ms ||
+            begun_ms > window->end_ms + SLACK_MS || begun_ms > window->due_ms + DETECTION_SLOW_MS) {
+            return FIT_NO;
+        }
+        return begun_ms <= window->due_ms + DETECTION_MS ? lasted : FIT_MAYBE;
+    }
+    if (begun_ms > window->due_ms) {
+        return FIT_NO;
+    }
+    if (outage->first->kind == JOURNAL_AGENT_STOPPED && outage->member == NULL &&
+        outage->back == NULL && begun_ms + DETECTION_MS < window->end_ms) {
+        /* The servers never missed the agent, so it probably restarted without reporting that, as
+         * version 0.3.0 does. */
+        return begun_ms + DETECTION_SLOW_MS < window->due_ms ? FIT_NO : FIT_MAYBE;
+    }
+    return lasted;
+}
+
+/* Keeps the outage if it fits better than the others. Among equals, the earliest is the cause. */
+static void weigh(struct weighing *weighing, const struct outage *outage)
+{
+    const enum fit fit = outage->first != NULL ? outage_fit(outage, &weighing->window) : FIT_NO;
+
+    if (fit > weighing->fit || (fit != FIT_NO && fit == weighing->fit &&
+                                outage_begun_ms(outage) < outage_begun_ms(&weighing->best))) {
+        weighing->best = *outage;
+        weighing->fit = fit;
+    }
+}
+
+/* Divides the clues into outages, and weighs each of them. */
+static void weigh_outages(struct weighing *weighing, const struct clue *const *clues, size_t count)
+{
+    struct outage open = {0};
+
+    for (size_t i = 0; i < count; i++) {
+        const struct clue *clue = clues[i];
+        /* A stopping agent may still complete some requests. */
+        const bool draining = open.first != NULL && clue->time_ms < open.first->time_ms + SLACK_MS;
+
+        if (clue->kind == JOURNAL_NODE_PAUSED) {
+            weigh(weighing, &(struct outage){.first = clue, .back = clue});
+        } else if (clue->kind == JOURNAL_MEMBER_FAILED || clue->kind == JOURNAL_MEMBER_LEFT) {
+            if (open.first != NULL && open.member == NULL &&
+                clue->time_ms > open.first->time_ms + DETECTION_SLOW_MS) {
+                weigh(weighing, &open); /* The stop is too old to have caused this failure. */
+                open.first = NULL;
+            }
+            open.first = open.first != NULL ? open.first : clue;
+            open.member = open.member != NULL ? open.member : clue;
+        } else if (clue->kind == JOURNAL_MEMBER_ALIVE || clue->kind == JOURNAL_AGENT_STOPPED ||
+                   (clue->from_agent && !draining)) {
+            open.back = clue;
+            weigh(weighing, &open);
+            open = (struct outage){.first = clue->kind == JOURNAL_AGENT_STOPPED ? clue : NULL,
+                                   .alive_ms = clue->time_ms};
+        }
+    }
+    weigh(weighing, &open);
+}
+
+/* Returns the first check that became critical after the last renewal and stayed so, or NULL. Also
+ * counts the recent changes of the entry's own check. */
+static const struct clue *find_check(const struct journal_entry *entry, const struct window *window,
+                                     const struct clue *const *clues, size_t count, unsigned *flaps)
+{
+    const struct clue *found = NULL;
+
+    for (size_t i = 0; i < count; i++) {
+        const struct clue *clue = clues[i];
+
+        if (clue->kind != JOURNAL_CHECK_CHANGED || clue->id > entry->id) {
+            continue;
+        }
+        *flaps += clue->time_ms + FLAPPING_MS > entry->time_ms &&
+                  slice_equal_nocase(clue->check, entry->text[JOURNAL_CHECK]);
+        if (found == NULL) {
+            found = clue->critical && clue->time_ms > window->from_ms ? clue : NULL;
+        } else if (!clue->critical && slice_equal_nocase(clue->check, found->check)) {
+            found = NULL;
+        }
+    }
+    return entry->cause == JOURNAL_TTL_EXPIRED ? found : NULL;
+}
+
+static enum explain_blame blame_of(const struct weighing *weighing, const struct clue *check)
+{
+    const struct clue *first = weighing->best.first;
+
+    if (weighing->fit == FIT_NO) {
+        /* The agent reported the check after the last renewal, and no outage prevented a renewal.
+         * The client itself must therefore have stopped renewing. */
+        return check != NULL ? BLAME_CLIENT : BLAME_UNKNOWN;
+    }
+    /* A check that failed before the outage suggests that the client had already stopped. */
+    if (weighing->fit == FIT_MAYBE ||
+        (check != NULL && check->time_ms < outage_begun_ms(&weighing->best))) {
+        return BLAME_UNKNOWN;
+    }
+    if (first->kind == JOURNAL_MEMBER_FAILED) {
+        return first->of_server ? BLAME_SERVER : BLAME_HOST;
+    }
+    return first->kind == JOURNAL_NODE_PAUSED ? BLAME_PAUSE : BLAME_STOP;
+}
+
+void explain_weigh(const struct journal_entry *entry, const struct clue *const *clues, size_t count,
+                   struct explain_findings *out)
+{
+    struct weighing weighing = {.window = window_of(entry)};
+    const struct outage *best = &weighing.best;
+
+    *out = (struct explain_findings){0};
+    const struct clue *check = find_check(entry, &weighing.window, clues, count, &out->flaps);
+
+    weigh_outages(&weighing, clues, count);
+    out->blame = blame_of(&weighing, check);
+
+    /* The evidence consists of the decisive clues, and as many other changes of the agent's state
+     * as fit. */
+    const struct clue *back = best->back != NULL && !best->back->from_agent ? best->back : NULL;
+    size_t spare = EXPLAIN_EVIDENCE_MAX - 4;
+
+    for (size_t i = 0; i < count; i++) {
+        const struct clue *clue = clues[i];
+        const bool near = clue->time_ms >= weighing.window.from_ms &&
+                          clue->time_ms <= weighing.window.end_ms + DETECTION_MS;
+        const bool decisive =
+            clue == check || clue == best->first || clue == best->member || clue == back;
+
+        out->node_left |= clue->kind == JOURNAL_MEMBER_LEFT && clue->index == entry->index;
+        out->node_failed |= (decisive || near) && (clue->kind == JOURNAL_MEMBER_FAILED ||
+                                                   clue->kind == JOURNAL_MEMBER_LEFT);
+        if (decisive || (near && spare > 0 && clue->kind >= JOURNAL_MEMBER_ALIVE &&
+                         clue->kind <= JOURNAL_AGENT_STOPPED)) {
+            spare -= decisive ? 0 : 1;
+            out->evidence[out->evidence_count++] = clue->id;
+        }
+    }
+}

@@ -1,0 +1,177 @@
+/* Tests which cause `explain` gives for an expired session, for many orders of events. */
+
+#include "tests/unit/support/state_fixture.h"
+
+#include "server/base/json.h"
+#include "server/explain/explain.h"
+
+#define START_MS UINT64_C(1800000000000)
+
+enum { STEPS_MAX = 6, PAUSE_S = 19 };
+
+enum step_kind { NONE, EXPIRED, CRITICAL, PASSING, STOPPED, RESTARTED, FAILED, ALIVE, RESUMED };
+
+/* An entry about the node, `at_s` seconds after the session's last renewal. */
+struct step {
+    enum step_kind kind;
+    int at_s;
+};
+
+/* The session has a TTL of 10 s, so its renewal was due at 10 s, and it expires at 20 s. */
+static const struct scene {
+    const char *name, *cause;
+    struct step steps[STEPS_MAX]; /* in the order in which the journal received them */
+} scenes[] = {
+    {"no evidence", "unknown", {{EXPIRED, 20}}},
+    {"the client dies", "holder-stopped", {{CRITICAL, 1}, {EXPIRED, 20}}},
+    {"a check was critical before the last renewal", "unknown", {{CRITICAL, -5}, {EXPIRED, 20}}},
+    {"a check recovers", "unknown", {{CRITICAL, 1}, {PASSING, 5}, {EXPIRED, 20}}},
+    {"the agent stops", "agent-stopped", {{STOPPED, 3}, {FAILED, 9}, {EXPIRED, 20}}},
+    {"the stop is written late", "agent-stopped", {{FAILED, 9}, {STOPPED, 3}, {EXPIRED, 20}}},
+    {"the agent restarts", "unknown", {{STOPPED, 3}, {RESTARTED, 4}, {EXPIRED, 20}}},
+    {"an old agent restarts silently", "unknown", {{STOPPED, 3}, {EXPIRED, 20}}},
+    {"the client dies, and the agent restarts",
+     "holder-stopped",
+     {{CRITICAL, 1}, {STOPPED, 3}, {RESTARTED, 4}, {EXPIRED, 20}}},
+    {"the client dies, and the agent stops after the renewal was due",
+     "holder-stopped",
+     {{CRITICAL, 1}, {STOPPED, 12}, {FAILED, 18}, {EXPIRED, 20}}},
+    {"a check fails, and the agent stops before the renewal was due",
+     "unknown",
+     {{CRITICAL, 1}, {STOPPED, 3}, {FAILED, 9}, {EXPIRED, 20}}},
+    {"the agent restarts, and the host dies",
+     "host-unreachable",
+     {{STOPPED, 3}, {RESTARTED, 4}, {FAILED, 12}, {EXPIRED, 20}}},
+    {"the host dies", "host-unreachable", {{FAILED, 14}, {EXPIRED, 20}, {ALIVE, 100}}},
+    {"the failure is noticed late", "host-unreachable", {{EXPIRED, 20}, {FAILED, 21}}},
+    {"the host dies after the expiry", "unknown", {{EXPIRED, 20}, {FAILED, 28}}},
+    {"the host dies after the renewal was due",
+     "unknown",
+     {{PASSING, 13}, {FAILED, 19}, {EXPIRED, 20}}},
+    {"an outage before the last renewal", "unknown", {{FAILED, -20}, {ALIVE, -5}, {EXPIRED, 20}}},
+    {"an outage that is over in time", "unknown", {{FAILED, 2}, {ALIVE, 5}, {EXPIRED, 20}}},
+    {"an outage that is over in time, and the client dies",
+     "holder-stopped",
+     {{FAILED, 2}, {ALIVE, 5}, {CRITICAL, 6}, {EXPIRED, 20}}},
+    {"an outage that leaves little time",
+     "unknown",
+     {{FAILED, 6}, {ALIVE, 13}, {CRITICAL, 14}, {EXPIRED, 20}}},
+    {"a pause", "machine-paused", {{FAILED, 9}, {EXPIRED, 20}, {ALIVE, 23}, {RESUMED, 22}}},
+    {"a pause that begins after the renewal was due", "unknown", {{EXPIRED, 20}, {RESUMED, 35}}},
+};
+
+static struct journal_entry entry_of(struct step step)
+{
+    static const enum journal_kind kinds[] = {
+        [EXPIRED] = JOURNAL_LOCK_LOST,      [CRITICAL] = JOURNAL_CHECK_CHANGED,
+        [PASSING] = JOURNAL_CHECK_CHANGED,  [STOPPED] = JOURNAL_AGENT_STOPPED,
+        [RESTARTED] = JOURNAL_MEMBER_ALIVE, [FAILED] = JOURNAL_MEMBER_FAILED,
+        [ALIVE] = JOURNAL_MEMBER_ALIVE,     [RESUMED] = JOURNAL_NODE_PAUSED};
+    struct journal_entry entry = {.kind = kinds[step.kind],
+                                  .time_ms = START_MS + (uint64_t)((int64_t)step.at_s * 1000),
+                                  .text[JOURNAL_NODE] = SLICE_LITERAL("db")};
+
+    if (step.kind == EXPIRED) {
+        entry.cause = JOURNAL_TTL_EXPIRED;
+        entry.since_ms = START_MS;
+        entry.text[JOURNAL_KEY] = SLICE_LITERAL("leader");
+        entry.text[JOURNAL_SESSION] = SLICE_LITERAL("session");
+        entry.text[JOURNAL_TTL] = SLICE_LITERAL("10.0s");
+    } else if (entry.kind == JOURNAL_CHECK_CHANGED) {
+        entry.text[JOURNAL_CHECK] = SLICE_LITERAL("patroni");
+        entry.text[JOURNAL_AGENT] = SLICE_LITERAL("db");
+        entry.text[JOURNAL_STATUS] = slice_from_text(step.kind == PASSING ? "passing" : "critical");
+    } else if (step.kind == RESTARTED) {
+        entry.text[JOURNAL_DETAIL] = SLICE_LITERAL("restarted");
+    } else if (step.kind == RESUMED) {
+        entry.since_ms = entry.time_ms - (uint64_t)PAUSE_S * 1000;
+    }
+    return entry;
+}
+
+/* Returns the event that explains the expiry. The caller releases it with json_decref. */
+static json_t *explain(struct fixture *fixture, const struct step *steps)
+{
+    const struct explain_question question = {.target = JOURNAL_KEY,
+                                              .name = SLICE_LITERAL("leader"),
+                                              .key_access = ACCESS_READ,
+                                              .now_ms = START_MS,
+                                              .caller = &(struct caller){.unrestricted = true}};
+    struct inquiry *inquiry = explain_begin(&question);
+    struct buffer out = {0};
+
+    fixture_begin(fixture);
+    for (size_t i = 0; i < STEPS_MAX && steps[i].kind != NONE; i++) {
+        const struct journal_entry entry = entry_of(steps[i]);
+
+        assert_int_equal(journal_append(&fixture->txn, &entry), 0);
+    }
+    for (bool done = false; !done;) {
+        assert_int_equal(explain_step(inquiry, &fixture->txn, &out, &(uint64_t){0}, &done), 0);
+    }
+    explain_free(inquiry);
+    store_write_abort(&fixture->txn);
+    json_t *answer = json_loadb(out.data, out.size, 0, NULL);
+    json_t *event = json_incref(json_array_get(json_object_get(answer, "Events"), 0));
+
+    assert_non_null(event);
+    json_decref(answer);
+    buffer_deinit(&out);
+    return event;
+}
+
+static void only_an_outage_that_prevented_the_renewal_is_blamed(void **state)
+{
+    struct fixture fixture;
+    unsigned wrong = 0;
+
+    (void)state;
+    fixture_open(&fixture);
+    for (size_t i = 0; i < sizeof(scenes) / sizeof(scenes[0]); i++) {
+        json_t *event = explain(&fixture, scenes[i].steps);
+        const char *cause = json_string_value(json_object_get(event, "Cause"));
+
+        if (strcmp(cause, scenes[i].cause) != 0) {
+            print_error("%s: expected %s, got %s\n", scenes[i].name, scenes[i].cause, cause);
+            wrong++;
+        }
+        json_decref(event);
+    }
+    fixture_close(&fixture);
+    assert_int_equal(wrong, 0);
+}
+
+static void the_evidence_is_listed_in_the_order_of_time(void **state)
+{
+    static const struct step steps[STEPS_MAX] = {
+        {RESTARTED, 4}, {STOPPED, 3}, {CRITICAL, 7}, {EXPIRED, 20}, {FAILED, 28}};
+    static const char *const lines[] = {"TTL was 10.0s",
+                                        "last renewed 20.0 s earlier",
+                                        "shutdown request 17.0 s earlier",
+                                        "running again 16.0 s earlier",
+                                        "became critical 13.0 s earlier",
+                                        "as failed 8.0 s later"};
+    struct fixture fixture;
+
+    (void)state;
+    fixture_open(&fixture);
+    json_t *event = explain(&fixture, steps);
+    const json_t *evidence = json_object_get(event, "Evidence");
+
+    assert_int_equal(json_array_size(evidence), sizeof(lines) / sizeof(lines[0]));
+    for (size_t i = 0; i < json_array_size(evidence); i++) {
+        assert_non_null(strstr(json_string_value(json_array_get(evidence, i)), lines[i]));
+    }
+    json_decref(event);
+    fixture_close(&fixture);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(only_an_outage_that_prevented_the_renewal_is_blamed),
+        cmocka_unit_test(the_evidence_is_listed_in_the_order_of_time),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

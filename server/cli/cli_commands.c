@@ -304,6 +304,9 @@ static const struct cli_command operator_commands[] = {
 /* --- snapshot --- */
 
 static const struct cli_option snapshot_restore_options[] = {
+    {"dry-run", CLI_SWITCH, NULL,
+     "Lists the locks that would change hands, and restores nothing. Pause and stop Patroni before "
+     "you restore a snapshot that changes its locks."},
     {"without-acls", CLI_SWITCH, NULL,
      "Restores a Consul snapshot that uses ACLs even though ACLs are disabled in this cluster. The "
      "restored data is then unprotected."},
@@ -339,7 +342,7 @@ static const struct cli_command snapshot_commands[] = {
      .synopsis = "Replaces the cluster state with the contents of a snapshot file",
      .arguments = "[options] FILE",
      .arguments_max = 1,
-     .examples = "snapshot restore backup.snap",
+     .examples = "snapshot restore -dry-run backup.snap\nsnapshot restore backup.snap",
      .options = snapshot_restore_options,
      .run = cli_snapshot_restore},
     {.name = "save",

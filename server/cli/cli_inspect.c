@@ -1,4 +1,4 @@
-/* Computes and prints the record statistics of `snapshot inspect`. */
+/* Computes and prints the record statistics of `snapshot inspect`, and lists a snapshot's locks. */
 
 #include <inttypes.h>
 #include <jansson.h>
@@ -6,10 +6,12 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "kv/kv.h"
 #include "server/base/json.h"
 #include "server/base/rune.h"
 #include "server/cli/cli_inspect.h"
 #include "server/snapshot/archive.h"
+#include "session/session.h"
 
 enum {
     INSPECT_RECORD_BYTES = 8, /* per-record overhead in the file for the key and value lengths */
@@ -387,4 +389,65 @@ bool cli_inspect(struct archive *archive, const struct cli_inspect_options *opti
     sums_deinit(&inspect.keys);
     json_decref(root);
     return done;
+}
+
+/* --- locks --- */
+
+/* Adds a locked key to `locks` with its session ID, or a session to `sessions` with its
+ * description. Ignores other records. Returns false if memory runs out. */
+static bool locks_add(json_t *locks, json_t *sessions, enum store_table table, struct slice key,
+                      struct slice value)
+{
+    char id[UUID_TEXT_BYTES + 1];
+    struct kv_entry entry;
+    struct session session;
+    struct buffer text = {0};
+    bool added = true;
+
+    if (table == STORE_KV && kv_entry_decode(key, value, &entry) == STORE_OK &&
+        !uuid_is_zero(&entry.session)) {
+        uuid_format(&entry.session, id);
+        put_name(&text, key);
+        buffer_append_char(&text, '\0');
+        added = !text.failed && json_object_set_new_nocheck(locks, text.data, json_string(id)) == 0;
+    } else if (table == STORE_SESSION && session_decode(value, &session)) {
+        uuid_format(&session.id, id);
+        put_name(&text, session.name.size > 0 ? session.name : SLICE_LITERAL("session"));
+        buffer_append_text(&text, " on ");
+        put_name(&text, session.node);
+        buffer_printf(&text, " (%.8s)", id);
+        added = !text.failed &&
+                json_object_set_new(sessions, id, json_stringn_nocheck(text.data, text.size)) == 0;
+    }
+    buffer_deinit(&text);
+    return added;
+}
+
+json_t *cli_inspect_locks(struct archive *archive, struct errmsg *err)
+{
+    json_t *locks = json_object(), *sessions = json_object();
+    enum store_table table;
+    struct slice key, value;
+    int rc = locks != NULL && sessions != NULL ? SNAPSHOT_OK : SNAPSHOT_ENOMEM;
+
+    while (rc == SNAPSHOT_OK &&
+           (rc = archive_record(archive, &table, &key, &value, err)) == SNAPSHOT_OK) {
+        rc = locks_add(locks, sessions, table, key, value) ? SNAPSHOT_OK : SNAPSHOT_ENOMEM;
+    }
+    for (void *at = json_object_iter(locks); at != NULL; at = json_object_iter_next(locks, at)) {
+        json_t *holder = json_object_get(sessions, json_string_value(json_object_iter_value(at)));
+
+        if (holder != NULL) {
+            (void)json_object_iter_set(locks, at, holder); /* It fails only for NULL arguments. */
+        }
+    }
+    json_decref(sessions);
+    if (rc == SNAPSHOT_ENOTFOUND) {
+        return locks;
+    }
+    if (rc == SNAPSHOT_ENOMEM) {
+        (void)errmsg_set(err, rc, "out of memory");
+    }
+    json_decref(locks);
+    return NULL;
 }

@@ -1,10 +1,14 @@
 #ifndef SERVER_CLI_CLI_INSPECT_H
 #define SERVER_CLI_CLI_INSPECT_H
 
-/* Record statistics for the `snapshot inspect` command. */
+/* Summarizes the records of a snapshot file for `snapshot inspect` and `snapshot restore -dry-run`.
+ */
 
+#include <jansson.h>
 #include <stdbool.h>
 #include <stddef.h>
+
+#include "kv/util/errmsg.h"
 
 struct archive;
 
@@ -19,5 +23,11 @@ struct cli_inspect_options {
  * Consul 1.10 and later. The caller keeps ownership of the archive. Prints an error to stderr and
  * returns false if the archive cannot be read or memory runs out. */
 bool cli_inspect(struct archive *archive, const struct cli_inspect_options *options);
+
+/* Reads the remaining records of the archive and returns its locks as a JSON object. It maps each
+ * locked key to a description of the session that holds it, with control characters escaped in
+ * both. The caller releases the result with json_decref(). Returns NULL with a message in `err` if
+ * the archive cannot be read or memory runs out. */
+json_t *cli_inspect_locks(struct archive *archive, struct errmsg *err);
 
 #endif

@@ -242,6 +242,105 @@ int cli_snapshot_save(const struct cli_call *call)
     return status;
 }
 
+/* Verifies the snapshot file `fd` and returns its locks as cli_inspect_locks does. */
+static json_t *locks_of_file(int fd, struct errmsg *err)
+{
+    struct consul_import import = consul_import_begin("");
+    struct archive *archive = NULL;
+    json_t *locks = archive_open(fd, temporary_folder(), SNAPSHOT_STATE_BYTES_MAX, &import.archive,
+                                 &archive, err) == SNAPSHOT_OK
+                        ? cli_inspect_locks(archive, err)
+                        : NULL;
+
+    archive_free(archive);
+    return locks;
+}
+
+/* Returns the cluster's current locks as cli_inspect_locks does. They are read from a new snapshot,
+ * because a token that may restore need not be able to read keys, and a listing would silently omit
+ * them. */
+static json_t *locks_of_cluster(const struct cli_call *call, struct errmsg *err)
+{
+    struct cli_request request = {
+        .method = "GET", .path = "/v1/snapshot", .body_fd = -1, .progress = "KiB received"};
+    struct cli_answer answer = {0};
+
+    if (archive_file_open(temporary_folder(), &request.answer_fd, err) != SNAPSHOT_OK) {
+        return NULL;
+    }
+    json_t *locks =
+        cli_send(call, &request, &answer, err) == 0 ? locks_of_file(request.answer_fd, err) : NULL;
+
+    (void)close(request.answer_fd); /* The file is temporary, so an error loses nothing. */
+    buffer_deinit(&answer.body);
+    return locks;
+}
+
+static void put_lock_row(struct buffer *table, const char *key, const json_t *now,
+                         const json_t *restored)
+{
+    cli_put_cell(table, key);
+    cli_put_cell(table, now != NULL ? json_string_value(now) : "nobody");
+    cli_put_cell(table, restored != NULL ? json_string_value(restored) : "nobody");
+}
+
+/* Prints the locks whose holders differ. Returns the exit status. */
+static int print_lock_changes(const struct cli_call *call, json_t *now, json_t *restored)
+{
+    struct buffer table = {0};
+    const char *key;
+    json_t *holder;
+
+    cli_put_cell(&table, "Lock");
+    cli_put_cell(&table, "Holder now");
+    cli_put_cell(&table, "Holder after the restore");
+    const size_t heading = table.size;
+
+    json_object_foreach(now, key, holder)
+    {
+        if (!json_equal(holder, json_object_get(restored, key))) {
+            put_lock_row(&table, key, holder, json_object_get(restored, key));
+        }
+    }
+    json_object_foreach(restored, key, holder)
+    {
+        if (json_object_get(now, key) == NULL) {
+            put_lock_row(&table, key, NULL, holder);
+        }
+    }
+    const int status = table.failed ? cli_fail("out of memory") : 0;
+
+    if (status == 0 && table.size == heading) {
+        (void)printf("No lock would change hands.\nThis was a dry run. Nothing was restored.\n");
+    } else if (status == 0) {
+        cli_print_table(call, &table, 3);
+        (void)printf("\nIf Patroni uses any of these locks, pause and stop it before you restore. "
+                     "Otherwise, two\nnodes can accept writes at the same time. See "
+                     "docs/how-to/backup.md#restore-a-snapshot.\n"
+                     "This was a dry run. Nothing was restored.\n");
+    }
+    buffer_deinit(&table);
+    return status;
+}
+
+/* Reports how restoring the snapshot file `fd` would change the locks. Returns the exit status. */
+static int restore_dry_run(const struct cli_call *call, int fd)
+{
+    struct errmsg err = {""};
+    json_t *restored = locks_of_file(fd, &err);
+    json_t *now = restored != NULL ? locks_of_cluster(call, &err) : NULL;
+    const int status = now != NULL ? print_lock_changes(call, now, restored) : 1;
+
+    if (now == NULL) {
+        (void)fprintf(stderr, "Error %s: %s\n",
+                      restored == NULL ? "verifying snapshot" : "reading the current locks",
+                      err.text);
+    }
+    json_decref(now);
+    json_decref(restored);
+    return status;
+}
+
 int cli_snapshot_restore(const struct cli_call *call)
 {
     const char *path = snapshot_path(call);
@@ -264,6 +363,12 @@ int cli_snapshot_restore(const struct cli_call *call)
         say_lower(text, sizeof(text), errno);
         (void)fprintf(stderr, "Error opening snapshot file: open %s: %s\n", path, text);
         return 1;
+    }
+    if (cli_option_on(call, "dry-run")) {
+        const int status = restore_dry_run(call, request.body_fd);
+
+        (void)close(request.body_fd); /* The file was only read, so no data can be lost. */
+        return status;
     }
     const int rc = cli_send(call, &request, &answer, &err);
 

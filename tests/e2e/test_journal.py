@@ -149,6 +149,29 @@ def test_all_servers_have_it_and_a_restore_forgets_nothing():
         wait_for("equal journals", lambda: journal(follower, "stale") == journal(leader), 60)
 
 
+@pytest.mark.parametrize("form", [[], ["-format=consul"]])
+def test_a_dry_run_of_a_restore_lists_the_locks_that_would_change_hands(one, tmp_path, form):
+    path = str(tmp_path / "backup.snap")
+    backup = "-token=" + grant(one, "backup", 'acl = "write"')  # This token cannot read keys or sessions.
+    old, gone, _ = (hold(one, key, Name=name) for key, name in [("moved", "pg1"), ("freed", "pg\x1b"), ("same", "pg3")])
+    assert one.cli("snapshot", "save", backup, *form, path).returncode == 0
+    assert one.cli("snapshot", "restore", backup, "-dry-run", path).stdout.startswith("No lock would change hands.")
+    for session in old, gone:
+        put(one, "session/destroy/" + session)
+    new, added = hold(one, "moved", Name="pg2"), hold(one, "added")
+    done = one.cli("snapshot", "restore", backup, "-dry-run", path)
+    table, advice = done.stdout.split("\n\n")
+    assert [" ".join(row.split()) for row in table.splitlines()[1:]] == [
+        "added session on server-1 (%.8s) nobody" % added,
+        "moved pg2 on server-1 (%.8s) pg1 on server-1 (%.8s)" % (new, old),
+        "freed nobody pg\\x1b on server-1 (%.8s)" % gone]
+    assert done.returncode == 0 and "pause and stop" in advice
+    assert one.get_json("/v1/kv/moved")[0]["Session"] == new and not told(one, "kind=state")
+    for arguments, error in [([backup, __file__], "Error verifying snapshot"), (["-token=" + grant(one, "other", 'operator = "read"'), path], "403")]:
+        done = one.cli("snapshot", "restore", "-dry-run", *arguments)
+        assert done.returncode == 1 and error in done.stderr and not done.stdout
+
+
 def test_an_agent_reports_that_it_is_back_after_a_restart():
     with Cluster(1) as cluster:
         agent, server = cluster.start_agent(), cluster.servers[0]

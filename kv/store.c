@@ -62,6 +62,7 @@ static const char *const store_dbi_names[STORE_DBI_COUNT] = {
     [STORE_SETTING] = "setting",
     [STORE_ACL] = "acl",
     [STORE_JOURNAL] = "journal",
+    [STORE_PRIMARY] = "primary",
     [STORE_FOLDERS] = "folders",
 };
 
@@ -854,6 +855,20 @@ void store_note(struct store_txn *txn, enum store_topic topic, struct slice key)
 struct reader store_changes_begin(const struct store_txn *txn)
 {
     return reader_from(buffer_slice(&txn->changes));
+}
+
+size_t store_changes_mark(struct store_txn *txn)
+{
+    txn->note_last_offset = txn->changes.size;
+    return txn->changes.size;
+}
+
+struct reader store_changes_since(const struct store_txn *txn, size_t mark)
+{
+    struct reader it = store_changes_begin(txn);
+
+    (void)reader_bytes(&it, mark);
+    return it;
 }
 
 bool store_changes_next(struct reader *it, enum store_topic *topic, struct slice *key)

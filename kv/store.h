@@ -76,6 +76,7 @@ enum store_table {
     STORE_SETTING,
     STORE_ACL,     /* ACL tokens, policies and roles (server/state/acl.h). */
     STORE_JOURNAL, /* entry ID -> journal entry (server/state/journal.h) */
+    STORE_PRIMARY, /* The ties of instances to Patroni leader keys (kv/catalog/primary.h). */
     STORE_TABLE_COUNT
 };
 
@@ -94,6 +95,8 @@ enum store_topic {
     STORE_TOPIC_COORDINATE,    /* The whole coordinate table; the key is empty. */
     STORE_TOPIC_ACL,           /* The whole ACL table; the key is empty. */
     STORE_TOPIC_JOURNAL,       /* The whole journal; the key is empty. */
+    STORE_TOPIC_PRIMARY,       /* The ties on a node, keyed by its lower-case name. */
+    STORE_TOPIC_TIE,           /* An instance that could be tied, keyed as in STORE_SERVICE. */
     STORE_TOPIC_COUNT
 };
 
@@ -296,6 +299,11 @@ void store_note(struct store_txn *txn, enum store_topic topic, struct slice key)
 /* Returns an iterator over the changes recorded by store_note, in order. It is valid until
  * store_changes_free. */
 struct reader store_changes_begin(const struct store_txn *txn);
+/* Returns a mark for store_changes_since. The next change is recorded even if it repeats the last
+ * one, so that the changes with a nonempty key after the mark do not depend on those before it. */
+size_t store_changes_mark(struct store_txn *txn);
+/* Like store_changes_begin, but starts at `mark`. It is valid until the next store_note. */
+struct reader store_changes_since(const struct store_txn *txn, size_t mark);
 /* Reads the next recorded change. `*key` is valid until store_changes_free. Returns false at the
  * end. */
 bool store_changes_next(struct reader *it, enum store_topic *topic, struct slice *key);

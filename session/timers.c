@@ -249,6 +249,14 @@ void session_timers_renewed(struct session_timers *timers, const struct uuid *id
     }
 }
 
+struct session_renewal *session_timers_last_renewal(struct session_timers *timers,
+                                                    const struct uuid *id)
+{
+    return session_timers_has(timers, id)
+               ? timers->heap[timers->slots[timers_slot_find(timers, id)] - 1].renewal
+               : NULL;
+}
+
 struct session_renewal *session_timers_take_renewal(struct session_timers *timers)
 {
     assert(timers->count > 0);

@@ -33,6 +33,7 @@ bool session_timers_has(const struct session_timers *timers, const struct uuid *
 /* A session's last renewal, which is reported if the session expires. */
 struct session_renewal {
     uint64_t at_ms;
+    uint64_t index; /* the last log index applied at that time; set by the caller */
     size_t size;
     char sender[]; /* `size` opaque bytes that identify the sender */
 };
@@ -40,6 +41,10 @@ struct session_renewal {
  * timer. If memory runs out, the timer is left without a renewal record. */
 void session_timers_renewed(struct session_timers *timers, const struct uuid *id, uint64_t now_ms,
                             struct slice sender);
+/* Returns the session's renewal record, or NULL if it has none. The record is valid until the
+ * session's timer is renewed or removed. */
+struct session_renewal *session_timers_last_renewal(struct session_timers *timers,
+                                                    const struct uuid *id);
 /* Detaches and returns the renewal record of the timer that expires next, or NULL if it has none.
  * At least one timer must exist. The caller releases the result with free(). */
 struct session_renewal *session_timers_take_renewal(struct session_timers *timers);

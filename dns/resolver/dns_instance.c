@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "dns/resolver/dns_resolver.h"
+#include "kv/catalog/primary.h"
 
 bool dns_store_read_ok(struct dns_resolver *r, int rc)
 {
@@ -188,8 +189,9 @@ static enum dns_check_state check_state(const struct catalog_check *check)
 
 /* Reads a node's checks. Stores the non-passing service checks in r->bad_checks, and returns the
  * worst state of the node-level checks. Service checks that do not fit in r->bad_checks count as
- * node-level checks. */
-static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slice node)
+ * node-level checks. `flags` are those of a tie on whose behalf the checks are read, or 0. */
+static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slice node,
+                                             unsigned flags)
 {
     struct catalog_scan scan;
     struct catalog_check check;
@@ -203,7 +205,7 @@ static enum dns_check_state node_read_checks(struct dns_resolver *r, struct slic
     while ((rc = catalog_checks_next(&scan, &check)) == 0) {
         const enum dns_check_state state = check_state(&check);
 
-        if (state == DNS_CHECK_PASSING) {
+        if (state == DNS_CHECK_PASSING || primary_ignores_check(flags, &check)) {
             continue;
         }
         if (check.service_id.size == 0 || r->bad_check_count == DNS_NODE_CHECKS_MAX) {
@@ -267,26 +269,31 @@ int dns_reading_next(struct dns_reading *reading, struct dns_resolver *r, struct
 {
     struct catalog_service service;
     struct catalog_node node;
+    unsigned flags;
     int rc;
 
     do {
         rc = catalog_instances_next(&reading->scan, &service, &node);
     } while (rc == 0 && !caller_sees(&r->zone->caller, node.name, service.name));
-    if (rc != 0) {
+    if (rc != 0 || (rc = primary_flags(r->txn, &service, &flags)) != 0) {
         return rc;
     }
     if (!slice_equal(node.name, reading->node_name)) {
         reading->node_name = node.name;
-        reading->node_state = node_read_checks(r, node.name);
+        reading->node_state = node_read_checks(r, node.name, 0);
         reading->node_count++;
     }
-    const enum dns_check_state state = instance_state(r, service.id, reading->node_state);
+    const enum dns_check_state node_state =
+        (flags & PRIMARY_KEPT) != 0 ? node_read_checks(r, node.name, flags) : reading->node_state;
+    const enum dns_check_state state =
+        primary_adds_check(flags) ? DNS_CHECK_CRITICAL : instance_state(r, service.id, node_state);
 
     *out = (struct dns_instance){
         .node_index = reading->node_count,
         .port = service.port,
         .weight = instance_weight(&service, state),
         .state = state,
+        .omitted = (flags & PRIMARY_OMITTED) != 0,
         .tags = service.tags,
         .node = node.name,
         .node_address = node.address,
@@ -302,6 +309,13 @@ bool dns_instance_is_healthy(const struct dns_resolver *r, const struct dns_inst
 {
     return instance->state != DNS_CHECK_CRITICAL &&
            (!r->zone->config.only_passing || instance->state == DNS_CHECK_PASSING);
+}
+
+/* Returns true if a lookup by `tag`, which is empty for none, includes the instance. */
+static bool instance_has_tag(const struct dns_instance *instance, struct slice tag)
+{
+    return tag.size == 0 || (strings_contain_nocase(instance->tags, tag) &&
+                             !(instance->omitted && primary_is_leader_tag(tag)));
 }
 
 /* Chooses the position in r->list for the next instance. Once the list is full, it uses reservoir
@@ -334,8 +348,7 @@ static size_t collect_read(struct dns_resolver *r, struct slice service, struct 
     }
     while ((rc = dns_reading_next(&reading, r, &instance)) == 0) {
         total++;
-        if (dns_instance_is_healthy(r, &instance) &&
-            (tag.size == 0 || strings_contain_nocase(instance.tags, tag)) &&
+        if (dns_instance_is_healthy(r, &instance) && instance_has_tag(&instance, tag) &&
             collect_place(r, first, &seen, &index)) {
             r->instances[index] = instance;
             r->list[index] = &r->instances[index];
@@ -365,8 +378,7 @@ static size_t collect_kept(struct dns_resolver *r, const struct dns_cache_slot *
         return slot->healthy_count;
     }
     for (size_t i = 0; i < slot->healthy_count; i++) {
-        if ((tag.size == 0 || strings_contain_nocase(slot->healthy[i]->tags, tag)) &&
-            collect_place(r, first, &seen, &index)) {
+        if (instance_has_tag(slot->healthy[i], tag) && collect_place(r, first, &seen, &index)) {
             r->list[index] = slot->healthy[i];
         }
     }

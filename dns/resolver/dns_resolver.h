@@ -192,6 +192,7 @@ struct dns_instance {
     uint32_t port;
     uint32_t weight;
     enum dns_check_state state;
+    bool omitted; /* Lookups by a leader's tag leave it out (kv/catalog/primary.h). */
     struct strings tags;
     struct slice node;
     struct slice node_address;

@@ -92,6 +92,12 @@ METRIC(LOOP_STALL_MAX, GAUGE, "loop.stall_max", "",
 METRIC(MEMBERS_ALIVE, GAUGE, "members.alive", "", "Members that this agent considers alive")
 METRIC(MEMBERS_FAILED, GAUGE, "members.failed", "", "Members that this agent considers failed")
 METRIC(MONITOR_CLIENTS, GAUGE, "monitor.clients", "", "Clients that are streaming the agent's log")
+METRIC(PRIMARY_FOLLOWS_LOCK, GAUGE, "primary.follows_lock", "",
+       "1 while the primary's name follows the Patroni leader lock")
+METRIC(PRIMARY_KEPT, GAUGE, "primary.kept", "",
+       "Holders of a Patroni leader lock that stay in DNS although their node has failed")
+METRIC(PRIMARY_OMITTED, GAUGE, "primary.omitted", "",
+       "Instances omitted from the primary's name because another member holds the lock")
 METRIC(RAFT_APPLIED_INDEX, GAUGE, "raft.applied_index", "",
        "Index of the last Raft log entry applied to the state")
 METRIC(RAFT_APPLY, COUNTER, "raft.apply", "",

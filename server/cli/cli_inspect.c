@@ -43,6 +43,7 @@ static const struct {
     [STORE_SETTING] = {"Autopilot", false},
     [STORE_ACL] = {"ACL", false},
     [STORE_JOURNAL] = {"Journal", false},
+    [STORE_PRIMARY] = {"Register", true},
 };
 
 /* --- totals by name --- */

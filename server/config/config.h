@@ -141,6 +141,7 @@ struct config {
     const char *statsd_addresses[2];
     const json_t *statsd_tags; /* telemetry.dogstatsd_tags, or NULL */
     bool disable_journal;      /* a Proconsul extension */
+    bool primary_follows_lock; /* a Proconsul extension */
     char *ui_path;         /* URL path of the web UI, such as "/ui/"; NULL if the UI is disabled */
     bool http_unprintable; /* whether URL paths may contain unprintable characters */
     /* If set, SIGTERM causes a graceful leave and exit status 0. Otherwise the status is 1, as in

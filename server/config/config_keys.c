@@ -119,6 +119,7 @@ const struct config_key config_keys[] = {
     {"session_ttl_min", CONFIG_DURATION, CONFIG_HONOURED, NULL},
     {"session_check_grace", CONFIG_DURATION, CONFIG_HONOURED, NULL},
     {"disable_journal", CONFIG_BOOL, CONFIG_HONOURED, NULL},
+    {"primary_follows_lock", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"leave_ends_sessions", CONFIG_BOOL, CONFIG_HONOURED, NULL},
     {"limits.kv_max_value_size", CONFIG_INT, CONFIG_HONOURED, NULL},
     {"limits.http_max_conns_per_client", CONFIG_INT, CONFIG_HONOURED, NULL},

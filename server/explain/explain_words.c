@@ -48,6 +48,11 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_SENDER_MUTED] =
         ("The client at {Address}[ (agent {Agent})] sent too many lock and session requests. The "
          "journal omitted these requests until the rate dropped, but still recorded lost locks"),
+    [JOURNAL_PRIMARY_OMITTED] = ("Instance {Check} on {Node} was omitted from the primary's name, "
+                                 "because another member holds the lock[ ({Detail} holds {Key})]"),
+    [JOURNAL_PRIMARY_ADMITTED] = "Instance {Check} on {Node} is no longer omitted",
+    [JOURNAL_PRIMARY_KEPT] = ("Instance {Check} stays in DNS although {Node} was marked as failed, "
+                              "because it still renews the session of its lock"),
 };
 
 static const struct verdict causes[JOURNAL_CAUSES] = {

@@ -38,6 +38,9 @@ enum message_type {
     MESSAGE_PEER_STATUS,    /* the sender's peer status; has no response */
     MESSAGE_FAILURE_REPORT, /* the members that the sender cannot reach; has no response */
     MESSAGE_VITALS, /* the sender's replica_condition, sent after each MESSAGE_PEER_STATUS */
+    /* One byte that says whether primary_follows_lock is set. It is sent to the leader after each
+     * MESSAGE_PEER_STATUS, and shows that the sender supports the commands for that rule. */
+    MESSAGE_PRIMARY,
 };
 
 enum {

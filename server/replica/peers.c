@@ -129,7 +129,7 @@ static void peers_on_frame(void *context, struct link *link, uint8_t type, struc
     struct peers *peers = context;
 
     if (!peers_hears(peers, link_peer(link))) {
-        if (type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS) {
+        if (type == MESSAGE_PEER_STATUS || type == MESSAGE_VITALS || type == MESSAGE_PRIMARY) {
             return; /* The sender is probably a new server that gossip will announce soon. */
         }
         peers_on_refused(peers, link,

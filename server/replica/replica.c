@@ -435,6 +435,7 @@ static void replica_turn(struct replica *replica)
         replica_bootstrap_consider(replica);
         replica_cluster_turn(replica);
         replica_journal_sweep(replica, now_ms);
+        replica_primary_turn(replica, now_ms);
         replica_autopilot_turn(replica, now_ms);
         replica_membership_turn(replica, now_ms);
     }
@@ -537,6 +538,9 @@ static void replica_on_frame(void *context, raft_id from, uint8_t type, struct s
         break;
     case MESSAGE_VITALS:
         replica_on_vitals(replica, from, payload);
+        break;
+    case MESSAGE_PRIMARY:
+        replica_on_primary(replica, from, payload);
         break;
     case MESSAGE_FAILURE_REPORT:
         replica_on_failure_report(replica, from, payload);

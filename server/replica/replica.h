@@ -49,7 +49,8 @@ struct replica_options {
     uint64_t state_bytes_max;          /* size limit of the store */
     struct autopilot_config autopilot; /* initial settings for a new cluster */
     struct replica_limits limits;
-    bool journal; /* whether this server writes to the journal */
+    bool journal;              /* whether this server writes to the journal */
+    bool primary_follows_lock; /* whether this server wants the rule of state/primary_write.h */
     /* Determines who may use the server port (net/port.h). NULL allows everyone. */
     const struct trust *trust;
     struct watch_table *watches;

@@ -291,6 +291,21 @@ struct replica_peer_status {
     uint64_t led_changed_ms; /* when said.led last changed; 0 if never */
     bool has_vitals;         /* the server has sent `condition` since it last connected */
     struct replica_condition condition;
+    bool knows_primary; /* the server has sent `wants_primary` since it last connected */
+    bool wants_primary;
+};
+
+/* Maximum number of omitted instances that get a gauge of their own. */
+enum { REPLICA_OMITTED_SERIES_MAX = 64 };
+
+struct replica_primary {
+    uint64_t next_ms; /* when the leader next looks for work */
+    size_t proposals; /* commands that are not complete yet */
+    struct {
+        char label[METRICS_NAME_BYTES_MAX];
+        int metric;
+    } series[REPLICA_OMITTED_SERIES_MAX];
+    size_t series_count;
 };
 
 /* The members that another server cannot reach (see replica_failure_report.c). */
@@ -601,6 +616,7 @@ struct replica {
     struct replica_admission admission;             /* replica_membership.c */
     struct replica_cluster cluster;                 /* replica_cluster.c */
     struct replica_journal journal;                 /* replica_journal.c */
+    struct replica_primary primary;                 /* replica_primary.c */
     struct replica_metrics metrics;                 /* replica_metrics.c */
     bool expect_logged;                             /* replica_bootstrap.c */
 
@@ -678,6 +694,8 @@ void replica_on_vitals(struct replica *replica, raft_id from, struct slice paylo
 /* Marks the vitals of a disconnected server as outdated, because it may restart with a different
  * version. Returns false if there were no current vitals. */
 bool replica_vitals_forget(struct replica *replica, raft_id id);
+/* Handles a MESSAGE_PRIMARY. */
+void replica_on_primary(struct replica *replica, raft_id from, struct slice payload);
 /* Sends this server's status to a server that has just connected. */
 void replica_peer_status_announce_to(struct replica *replica, raft_id id);
 void replica_peer_status_turn(struct replica *replica, uint64_t now_ms);
@@ -879,6 +897,16 @@ void replica_cluster_start(struct replica *replica, struct buffer *out);
 /* Reads the cluster ID from the store if it is not known yet. A leader proposes an ID if there is
  * none. */
 void replica_cluster_turn(struct replica *replica);
+
+/* replica_primary.c */
+/* Tells the leader whether this server has primary_follows_lock set. */
+void replica_primary_announce(struct replica *replica);
+/* On the leader, proposes the commands that turn the rule on or off and that keep a holder. */
+void replica_primary_turn(struct replica *replica, uint64_t now_ms);
+/* Logs a change to a tie. May be called from any thread. */
+void replica_primary_report(enum journal_kind kind, const struct primary_tie *tie);
+/* Updates the gauges of omitted and kept instances. */
+void replica_primary_metrics(struct replica *replica);
 
 /* replica_autopilot.c */
 /* Appends to `out` the command that stores the first autopilot settings, if the cluster has none.

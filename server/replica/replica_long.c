@@ -44,6 +44,7 @@ static void long_on_work(uv_work_t *request)
 {
     struct replica_long_work *work = request->data;
     const struct command_observer observer = {.context = work,
+                                              .primary_changed = replica_primary_report,
                                               .session_ended = long_on_ended,
                                               .session_end_recorded =
                                                   replica_observer_template.session_end_recorded,

@@ -70,6 +70,7 @@ void replica_metrics(struct replica *replica)
     metrics_gauge(metrics, METRIC_STATE_SNAPSHOT_WAITING,
                   (double)replica->snapshots.load_waits.bytes);
     replica_metrics_wal(replica, metrics);
+    replica_primary_metrics(replica);
 }
 
 /* Only the leader can compute these gauges, so they are removed when it loses leadership. */
@@ -240,6 +241,8 @@ static int replica_metrics_command(struct slice command)
     case COMMAND_REAP:
     case COMMAND_RESTORE:
     case COMMAND_CLUSTER_ID:
+    case COMMAND_PRIMARY_SWITCH:
+    case COMMAND_PRIMARY_KEEP:
     case COMMAND_ACL:
     case COMMAND_MEMBER:
     case COMMAND_ATTESTED:

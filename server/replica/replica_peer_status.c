@@ -52,6 +52,7 @@ static void peer_status_send(struct replica *replica, raft_id to,
     buffer_clear(&replica->scratch);
     message_put_vitals(&replica->scratch, &condition);
     peer_status_send_scratch(replica, to, MESSAGE_VITALS);
+    replica_primary_announce(replica);
 }
 
 static struct message_peer_status peer_status_now(const struct replica *replica)
@@ -174,6 +175,16 @@ void replica_on_vitals(struct replica *replica, raft_id from, struct slice paylo
     }
 }
 
+void replica_on_primary(struct replica *replica, raft_id from, struct slice payload)
+{
+    if (replica_peer_status_of(replica, from) != NULL && payload.size == 1) {
+        struct replica_peer_status *peer_status = peer_status_slot(replica, from);
+
+        peer_status->knows_primary = true;
+        peer_status->wants_primary = payload.data[0] != 0;
+    }
+}
+
 bool replica_vitals_forget(struct replica *replica, raft_id id)
 {
     const struct replica_peer_status *peer_status = replica_peer_status_of(replica, id);
@@ -181,6 +192,7 @@ bool replica_vitals_forget(struct replica *replica, raft_id id)
 
     if (had) {
         peer_status_slot(replica, id)->has_vitals = false;
+        peer_status_slot(replica, id)->knows_primary = false;
     }
     return had;
 }

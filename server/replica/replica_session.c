@@ -47,10 +47,11 @@ static void session_on_end_record(const struct uuid *id, const struct command_se
               (int)was->keys.size, was->keys.data, (int)was->name.size, was->name.data);
 }
 
-const struct command_observer replica_observer_template = {.session_created = session_on_created,
-                                                           .session_ended = session_on_ended,
-                                                           .session_end_recorded =
-                                                               session_on_end_record};
+const struct command_observer replica_observer_template = {
+    .session_created = session_on_created,
+    .session_ended = session_on_ended,
+    .session_end_recorded = session_on_end_record,
+    .primary_changed = replica_primary_report};
 
 /* Starts the timers of all sessions with their full TTL, because a new leader cannot know when they
  * were last renewed. Call it once the store has everything that earlier terms committed. */
@@ -296,6 +297,12 @@ static int session_touch(struct replica *replica, const struct uuid *id, struct 
             replica_fatal("out of memory");
         } else {
             session_timers_renewed(replica->sessions.timers, id, replica_now_ms(replica), sender);
+            struct session_renewal *last =
+                session_timers_last_renewal(replica->sessions.timers, id);
+
+            if (last != NULL) {
+                last->index = replica->apply.index;
+            }
         }
     }
     store_read_end(&txn);

@@ -30,6 +30,7 @@ const struct snapshot_table snapshot_tables[] = {
     {15, STORE_SETTING, "setting"},
     {16, STORE_ACL, "acl"},
     {17, STORE_JOURNAL, "journal"},
+    {18, STORE_PRIMARY, "primary"},
 };
 const size_t snapshot_table_count = sizeof(snapshot_tables) / sizeof(snapshot_tables[0]);
 static_assert(sizeof(snapshot_tables) / sizeof(snapshot_tables[0]) == STORE_TABLE_COUNT - 1,

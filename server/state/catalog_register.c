@@ -6,6 +6,7 @@
 
 #include "server/state/catalog_internal.h"
 #include "server/state/journal.h"
+#include "server/state/primary_write.h"
 
 #define STATUS_DEFAULT SLICE_LITERAL("critical")
 
@@ -470,6 +471,8 @@ static int write_service(struct catalog_change *change, const struct registratio
         }
     }
     journal_see_service(change->txn, JOURNAL_SERVICE_REGISTERED, &service);
+    primary_note_instance(change->txn, &old); /* The new definition may drop the metadata. */
+    primary_note_instance(change->txn, &service);
     catalog_name_copy(&old_name, old.name);
     service.node = plan->registration->node.name;
     service.modify_index = change->index;

@@ -8,6 +8,7 @@
 #include "server/state/catalog_internal.h"
 #include "server/state/coordinate.h"
 #include "server/state/journal.h"
+#include "server/state/primary_write.h"
 
 /* Maximum length of the cause recorded for an invalidated session: one name and some fixed text. */
 enum { CAUSE_BYTES_MAX = CATALOG_NAME_BYTES_MAX + 64 };
@@ -387,6 +388,7 @@ int catalog_remove_service(struct catalog_change *change, struct slice node,
     }
     catalog_name_copy(&name, service.name);
     journal_see_service(change->txn, JOURNAL_SERVICE_REMOVED, &service);
+    primary_note_instance(change->txn, &service);
     rc = remove_service_checks(change, node, service_id);
     if (rc != 0) {
         return rc;

@@ -60,6 +60,8 @@ static int authorize_command(struct store_txn *txn, const struct caller *caller,
     case COMMAND_REAP:
     case COMMAND_COORDINATES:
     case COMMAND_CLUSTER_ID:
+    case COMMAND_PRIMARY_SWITCH:
+    case COMMAND_PRIMARY_KEEP:
     case COMMAND_MEMBER:
     case COMMAND_ATTESTED:
         break;
@@ -141,7 +143,8 @@ static int apply_lock(struct apply *apply, const struct command *command)
     }
     assert(rc != 0 || !granted || !delayed);
     apply->result->ok = granted;
-    return rc;
+    return rc == 0 && granted ? primary_lock_granted(apply->txn, command->kv.key, command->kv.cas)
+                              : rc;
 }
 
 /* Treats deleting a missing key as success. */
@@ -360,7 +363,8 @@ static int apply_acl(struct apply *apply, const struct command *command)
     return rc == ACL_EINVAL ? apply_refused(apply) : rc;
 }
 
-static int apply_command(struct apply *apply, const struct command *command)
+static int apply_type(struct apply *apply, const struct command *command,
+                      const struct primary_write *primary)
 {
     switch (command->type) {
     case COMMAND_LEADER_START:
@@ -393,12 +397,31 @@ static int apply_command(struct apply *apply, const struct command *command)
         return apply_acl(apply, command);
     case COMMAND_CLUSTER_ID:
         return cluster_id_set(apply->txn, &command->cluster_id, &apply->result->ok);
+    case COMMAND_PRIMARY_SWITCH:
+        apply->result->ok = true;
+        return primary_switch(primary, command->primary_on);
+    case COMMAND_PRIMARY_KEEP:
+        apply->result->ok = true;
+        return primary_keep_apply(primary, &command->keep);
     case COMMAND_ATTESTED:
         apply->result->ok = true;
         return 0;
     }
     assert(false); /* Decoding rejects any other type. */
     return STORE_ECORRUPT;
+}
+
+static int apply_command(struct apply *apply, const struct command *command)
+{
+    const struct primary_write primary = {
+        .txn = apply->txn,
+        .index = apply->index,
+        .report = apply->observer == NULL ? NULL : apply->observer->primary_changed};
+    const size_t mark = store_changes_mark(apply->txn);
+    const int rc = apply_type(apply, command, &primary);
+
+    /* A restore updates the ties itself, because it may move to a higher index. */
+    return rc != 0 || command->type == COMMAND_RESTORE ? rc : primary_follow(&primary, mark);
 }
 
 static int apply_attested(struct apply *apply, const struct command *command)
@@ -601,6 +624,9 @@ size_t command_records(struct store_txn *txn, struct slice bytes, size_t max)
         break;
     case COMMAND_LEADER_START:
         count_table(&count, STORE_LOCK_DELAY);
+        break;
+    case COMMAND_PRIMARY_SWITCH:
+        count_table(&count, STORE_SERVICE);
         break;
     case COMMAND_TXN:
         count_txn(&count, command.txn_ops);

@@ -19,6 +19,7 @@
 #include "server/state/autopilot.h"
 #include "server/state/catalog_write.h"
 #include "server/state/journal.h"
+#include "server/state/primary_write.h"
 #include "server/state/restore.h"
 #include "server/state/txn.h"
 #include "session/session.h"
@@ -47,15 +48,17 @@ enum command_type {
     COMMAND_SESSION_DESTROY = 4,
     COMMAND_REGISTER = 5,
     COMMAND_DEREGISTER = 6,
-    COMMAND_REAP = 7,         /* Removes old tombstones and expired lock-delays. */
-    COMMAND_TXN = 8,          /* A list of operations that is applied atomically. */
-    COMMAND_AUTOPILOT = 12,   /* Sets the autopilot configuration. */
-    COMMAND_RESTORE = 10,     /* One step of a restore (state/restore.h). */
-    COMMAND_COORDINATES = 11, /* A batch of network coordinates (state/coordinate.h). */
-    COMMAND_CLUSTER_ID = 13,  /* Sets the cluster ID if there is none (state/cluster_id.h). */
-    COMMAND_MEMBER = 14,      /* Sets the status of a member (catalog_member_set). */
-    COMMAND_ACL = 15,         /* Writes a token, policy or role (state/acl.h). */
-    COMMAND_ATTESTED = 16,    /* Evidence for the journal; may wrap another command. */
+    COMMAND_REAP = 7,            /* Removes old tombstones and expired lock-delays. */
+    COMMAND_TXN = 8,             /* A list of operations that is applied atomically. */
+    COMMAND_AUTOPILOT = 12,      /* Sets the autopilot configuration. */
+    COMMAND_RESTORE = 10,        /* One step of a restore (state/restore.h). */
+    COMMAND_COORDINATES = 11,    /* A batch of network coordinates (state/coordinate.h). */
+    COMMAND_CLUSTER_ID = 13,     /* Sets the cluster ID if there is none (state/cluster_id.h). */
+    COMMAND_MEMBER = 14,         /* Sets the status of a member (catalog_member_set). */
+    COMMAND_ACL = 15,            /* Writes a token, policy or role (state/acl.h). */
+    COMMAND_ATTESTED = 16,       /* Evidence for the journal; may wrap another command. */
+    COMMAND_PRIMARY_SWITCH = 17, /* Turns the rule of state/primary_write.h on or off. */
+    COMMAND_PRIMARY_KEEP = 18,   /* Keeps a holder whose node has failed, or stops keeping it. */
 };
 
 enum command_kv_verb {
@@ -81,8 +84,8 @@ enum command_restore_step {
  *
  * This one encodes the command that a leader appends at the start of its term. */
 void command_encode_leader_start(struct buffer *out);
-/* Encodes a KV write. `cas` is used by the CAS verbs. `session` is used by lock and unlock, and may
- * otherwise be NULL. */
+/* Encodes a KV write. `cas` is used by the CAS verbs, and by lock for PRIMARY_LOCK_UNTRUSTED.
+ * `session` is used by lock and unlock, and may otherwise be NULL. */
 void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct slice key,
                        struct slice value, uint64_t flags, uint64_t cas,
                        const struct uuid *session);
@@ -108,6 +111,10 @@ void command_encode_autopilot(struct buffer *out, enum autopilot_set_mode mode, 
 /* Encodes a call of cluster_id_set. `id` must not be zero. The result's `ok` is true if the cluster
  * had no ID yet. */
 void command_encode_cluster_id(struct buffer *out, const struct uuid *id);
+/* Encodes a call of primary_switch. Every server must support this command. */
+void command_encode_primary_switch(struct buffer *out, bool on);
+/* Encodes a call of primary_keep_apply. */
+void command_encode_primary_keep(struct buffer *out, const struct primary_keep *keep);
 /* Encodes a call of acl_apply. */
 void command_encode_acl(struct buffer *out, enum acl_verb verb, const struct acl_record *record);
 /* Encodes a transaction. `ops` holds operations written by txn_op_encode. */
@@ -211,6 +218,7 @@ struct command_observer {
     void (*session_ended)(void *context, const struct uuid *id, struct slice cause);
     void (*session_end_recorded)(const struct uuid *id,
                                  const struct command_session_end *end_record); /* May be NULL. */
+    primary_report primary_changed;                                             /* May be NULL. */
     /* Receives the responses of transactions; NULL if no client is waiting for them. */
     struct buffer *answers;
 };

@@ -51,6 +51,8 @@ struct command {
             struct autopilot_config config;
         } autopilot;
         struct uuid cluster_id;
+        bool primary_on;
+        struct primary_keep keep;
         struct {
             enum acl_verb verb;
             struct acl_record record;

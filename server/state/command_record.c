@@ -117,6 +117,22 @@ void command_encode_cluster_id(struct buffer *out, const struct uuid *id)
     put_uuid(out, id);
 }
 
+void command_encode_primary_switch(struct buffer *out, bool on)
+{
+    encode_header(out, COMMAND_PRIMARY_SWITCH);
+    buffer_put_u8(out, on);
+}
+
+void command_encode_primary_keep(struct buffer *out, const struct primary_keep *keep)
+{
+    encode_header(out, COMMAND_PRIMARY_KEEP);
+    buffer_put_string(out, keep->node);
+    buffer_put_string(out, keep->service_id);
+    put_uuid(out, &keep->session);
+    buffer_put_u64(out, keep->check_index);
+    buffer_put_u8(out, keep->kept);
+}
+
 void command_encode_restore(struct buffer *out, enum command_restore_step step,
                             const struct uuid *id, struct slice records,
                             const struct restore_sum *sum)
@@ -243,6 +259,8 @@ bool command_grows(struct slice command)
     case COMMAND_REAP:
     case COMMAND_MEMBER:
     case COMMAND_AUTOPILOT: /* One small record, which an operator may need to change to recover. */
+    case COMMAND_PRIMARY_SWITCH:
+    case COMMAND_PRIMARY_KEEP:
     case COMMAND_CLUSTER_ID:
     case COMMAND_ATTESTED:
         break;
@@ -357,6 +375,24 @@ static bool decode_restore(struct reader *reader, struct command *out)
                                        : out->restore.records.size == 0;
 }
 
+/* Reads the flag that ends a command. */
+static bool decode_last_flag(struct reader *reader, bool *flag)
+{
+    const uint8_t value = reader_u8(reader);
+
+    *flag = value == 1;
+    return value <= 1 && reader_done(reader);
+}
+
+static bool decode_keep(struct reader *reader, struct primary_keep *out)
+{
+    out->node = reader_string(reader);
+    out->service_id = reader_string(reader);
+    out->session = read_uuid(reader);
+    out->check_index = reader_u64(reader);
+    return decode_last_flag(reader, &out->kept);
+}
+
 static bool decode_plain(struct slice bytes, struct command *out)
 {
     struct reader reader = reader_from(bytes);
@@ -407,6 +443,10 @@ static bool decode_plain(struct slice bytes, struct command *out)
     case COMMAND_CLUSTER_ID:
         out->cluster_id = read_uuid(&reader);
         return reader_done(&reader) && !uuid_is_zero(&out->cluster_id);
+    case COMMAND_PRIMARY_SWITCH:
+        return decode_last_flag(&reader, &out->primary_on);
+    case COMMAND_PRIMARY_KEEP:
+        return decode_keep(&reader, &out->keep);
     }
     return false;
 }

@@ -43,6 +43,9 @@ const char *const journal_kind_names[JOURNAL_KINDS] = {
     "servers-changed",
     "state-restored",
     "sender-muted",
+    "primary-omitted",
+    "primary-admitted",
+    "primary-kept",
 };
 const char *const journal_cause_names[JOURNAL_CAUSES] = {
     "",
@@ -225,6 +228,10 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry)
                           redact_may(caller, RESOURCE_SERVICE, text[JOURNAL_SERVICE]));
 
     if (text[JOURNAL_SESSION].size == 0) {
+        if (text[JOURNAL_KEY].size > 0 && !redact_may(caller, RESOURCE_KEY, text[JOURNAL_KEY])) {
+            text[JOURNAL_KEY] = text[JOURNAL_DETAIL] =
+                SLICE_EMPTY; /* A leader key and its value. */
+        }
         return catalog;
     }
     for (int field = JOURNAL_SERVICE; field <= JOURNAL_REPORTERS && !catalog; field++) {

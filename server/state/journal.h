@@ -44,13 +44,17 @@ enum journal_kind {
     JOURNAL_MEMBER_LEFT,
     JOURNAL_NODE_PAUSED,
     JOURNAL_AGENT_STOPPED,
-    /* The remaining kinds concern the cluster as a whole. */
+    /* The next six kinds concern the cluster as a whole. */
     JOURNAL_LEADER_ELECTED,
     JOURNAL_LEADER_MISSED,
     JOURNAL_SERVER_UNREACHABLE,
     JOURNAL_SERVERS_CHANGED,
     JOURNAL_STATE_RESTORED,
     JOURNAL_SENDER_MUTED,
+    /* These concern an instance that is tied to a Patroni leader key (primary_write.h). */
+    JOURNAL_PRIMARY_OMITTED,
+    JOURNAL_PRIMARY_ADMITTED,
+    JOURNAL_PRIMARY_KEPT,
     JOURNAL_KINDS
 };
 
@@ -122,7 +126,7 @@ bool journal_decode(struct slice bytes, struct journal_entry *out);
 /* Returns true if entries of this kind concern the whole cluster rather than a node or session. */
 static inline bool journal_is_of_cluster(enum journal_kind kind)
 {
-    return kind >= JOURNAL_LEADER_ELECTED;
+    return kind >= JOURNAL_LEADER_ELECTED && kind <= JOURNAL_SENDER_MUTED;
 }
 
 /* --- reading --- */
@@ -190,6 +194,9 @@ void journal_see_check(struct store_txn *txn, const struct catalog_check *check)
 /* Like journal_see_check, but records that a service instance was added, changed or removed. */
 void journal_see_service(struct store_txn *txn, enum journal_kind kind,
                          const struct catalog_service *service);
+
+/* Like journal_see_check, but records `entry` after filling in its time and evidence. */
+void journal_see(struct store_txn *txn, struct journal_entry *entry);
 
 /* Stores an entry under the next ID, and drops entries that exceed the age or size limit. Returns 0
  * or a store error. */

@@ -195,6 +195,13 @@ static void recorder_on_event(struct store_txn *txn, enum journal_hook_event eve
     recorder_add(txn, &entry);
 }
 
+void journal_see(struct store_txn *txn, struct journal_entry *entry)
+{
+    if (txn->journal_hook != NULL) {
+        recorder_add(txn, entry);
+    }
+}
+
 void journal_see_check(struct store_txn *txn, const struct catalog_check *check)
 {
     /* Skip the serfHealth check of a member command, whose own entry has the same information. */

@@ -11,6 +11,7 @@
 #include "server/state/catalog_internal.h"
 #include "server/state/coordinate.h"
 #include "server/state/journal.h"
+#include "server/state/primary_write.h"
 
 enum {
     /* Records are copied in batches of this size, because a write invalidates a scan of the same
@@ -25,7 +26,7 @@ enum {
  * within the catalog, a table comes before those that refer to it. */
 static const enum store_table restore_tables[] = {
     STORE_LOCK_DELAY, STORE_SESSION,    STORE_KV,  STORE_NODE,    STORE_SERVICE,
-    STORE_CHECK,      STORE_COORDINATE, STORE_ACL, STORE_JOURNAL,
+    STORE_CHECK,      STORE_COORDINATE, STORE_ACL, STORE_JOURNAL, STORE_PRIMARY,
 };
 enum { RESTORE_TABLE_COUNT = sizeof(restore_tables) / sizeof(restore_tables[0]) };
 
@@ -133,6 +134,8 @@ bool restore_record_valid(enum store_table table, struct slice key, struct slice
         return acl_entry_valid(key, value);
     case STORE_JOURNAL:
         return journal_record_valid(key, value);
+    case STORE_PRIMARY:
+        return primary_record_valid(key, value);
     default:
         return false;
     }
@@ -882,6 +885,9 @@ int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp s
     }
     if (rc == 0) {
         rc = state_replace(txn, index, stamp, origin->index > 0);
+    }
+    if (rc == 0) {
+        rc = primary_rebuild(&(struct primary_write){.txn = txn, .index = index});
     }
     if (rc == 0) {
         rc = store_table_clear(txn, STORE_STAGED);

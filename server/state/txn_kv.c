@@ -1,5 +1,6 @@
 /* Transaction operations on keys, with the error messages of Consul 1.8. */
 
+#include "server/state/primary_write.h"
 #include "server/state/txn_internal.h"
 
 #include <inttypes.h>
@@ -63,7 +64,9 @@ static int txn_kv_lock(struct txn_run_state *run, const struct txn_op *op)
         return TXN_REFUSE(run, {"failed to lock key ", op->key},
                           {delayed ? " due to lock delay" : ", lock is already held", TXN_NO_NAME});
     }
-    return txn_kv_written(run, op->key);
+    const int marked = primary_lock_granted(run->txn, op->key, op->index);
+
+    return marked != 0 ? marked : txn_kv_written(run, op->key);
 }
 
 static int txn_kv_unlock(struct txn_run_state *run, const struct txn_op *op)

@@ -473,7 +473,7 @@ static int catalog_put_instance(struct listing *listing)
     struct catalog_service service;
     struct catalog_node node;
     bool wanted;
-    const int rc = listing_instance_next(listing, &service, &node, &wanted);
+    const int rc = listing_instance_next(listing, false, &service, &node, &wanted);
 
     if (rc == STORE_OK && wanted) {
         listing_open(listing);

@@ -6,6 +6,7 @@
  * keep returning the last primary that it knew. */
 
 #include "kv/catalog/catalog.h"
+#include "kv/catalog/primary.h"
 #include "server/base/wall.h"
 #include "server/json/catalog_json.h"
 #include "server/state/command.h"
@@ -185,6 +186,7 @@ static int internal_service_index(struct http_request *request, struct store_txn
 static int internal_put_instance(struct listing *listing)
 {
     struct catalog_registration registration = {.has_service = true};
+    struct buffer tags = {0};
     int rc = catalog_instances_next(&listing->scan, &registration.service, &registration.node);
 
     if (rc == STORE_OK) {
@@ -192,8 +194,12 @@ static int internal_put_instance(struct listing *listing)
                                  registration.service.id, true);
     }
     if (rc == STORE_OK) {
+        rc = primary_mirror_adapt(listing->txn, &registration, &listing->scratch, &tags);
+    }
+    if (rc == STORE_OK) {
         internal_put(listing, &registration);
     }
+    buffer_deinit(&tags);
     return rc;
 }
 
@@ -213,6 +219,47 @@ static void internal_service(struct http_request *request)
 {
     if (http_check_named(request, INTERNAL_FLAGS, "Missing service name")) {
         listing_start_service(request, INTERNAL_FLAGS, STORE_TOPIC_SERVICE, internal_piece_service);
+    }
+}
+
+/* --- The instances on one node that are tied to a Patroni leader key. Each is sent as its service
+ * ID (a string) and its enum primary_flag bits (u32). --- */
+
+static int internal_run_ties(struct http_request *request, struct store_txn *txn,
+                             struct http_read_result *result)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+    uint64_t of_rights = 0;
+    int rc = primary_index(txn, &result->index);
+
+    rc = rc != STORE_OK ? rc : acl_index(txn, &of_rights);
+    result->index = of_rights > result->index ? of_rights : result->index;
+    result->content_type = "application/octet-stream";
+    if (rc != STORE_OK || !caller_sees(&request->caller, request->rest, SLICE_EMPTY) ||
+        (rc = primary_scan_node(&scan, txn, request->rest)) != STORE_OK) {
+        return rc;
+    }
+    /* An agent's token often covers only its node, and not the services on it. */
+    const bool own = caller_may(&request->caller, RESOURCE_NODE, request->rest, ACCESS_WRITE);
+
+    while ((rc = primary_scan_next(&scan, &tie)) == STORE_OK) {
+        if (own || caller_sees(&request->caller, tie.node, tie.service)) {
+            buffer_put_string(&result->body, tie.service_id);
+            buffer_put_u32(&result->body, tie.flags);
+        }
+    }
+    primary_scan_end(&scan);
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+static void internal_ties(struct http_request *request)
+{
+    struct http_read_spec spec = {.flags = INTERNAL_FLAGS, .run = internal_run_ties};
+
+    if (http_check_named(request, INTERNAL_FLAGS, "Missing node name") &&
+        listing_watch_named(request, &spec, STORE_TOPIC_PRIMARY)) {
+        http_read_start(request, &spec);
     }
 }
 
@@ -510,6 +557,8 @@ const struct http_route v1_routes_internal[] = {
      .handler = internal_node, .agents_only = true},
     {"/v1/internal/service/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_SERVICE, HTTP_JUDGE_ALL,
      .handler = internal_service, .agents_only = true},
+    {"/v1/internal/ties/", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_ALL,
+     .handler = internal_ties, .agents_only = true},
     {"/v1/internal/addresses", HTTP_METHOD_GET, "OPTIONS,GET", RESOURCE_NODE, HTTP_JUDGE_ALL,
      .handler = internal_addresses, .agents_only = true},
     {"/v1/internal/catalog", HTTP_METHOD_PUT, "OPTIONS,PUT", RESOURCE_NODE, HTTP_JUDGE_NAMES,

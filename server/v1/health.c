@@ -2,6 +2,7 @@
  * store. */
 
 #include "kv/catalog/catalog.h"
+#include "kv/catalog/primary.h"
 #include "server/json/catalog_json.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
@@ -174,20 +175,35 @@ static void health_service_checks(struct http_request *request)
 
 static bool health_parse_passing(const struct http_request *request, bool *passing);
 
-int v1_put_health(struct listing *listing, const struct catalog_node *node,
-                  const struct catalog_service *service)
+/* Appends one of an instance's checks. Returns false if the request excludes instances with a check
+ * in this state. */
+static bool health_put_instance_check(struct listing *listing, const struct catalog_check *check)
 {
     const struct http_request *request = listing->request;
     /* Newer Consul agents send a HealthFilterType: 1 excludes critical instances, and 2 keeps only
      * passing ones. */
     const struct slice filter =
         http_is_call(request) ? http_param_value(request, "health-filter") : SLICE_EMPTY;
+    bool passing;
+
+    listing_put_check(listing, check);
+    return catalog_check_is_passing(check) ||
+           !((health_parse_passing(request, &passing) && passing) ||
+             slice_equal(filter, SLICE_LITERAL("2")) ||
+             (slice_equal(filter, SLICE_LITERAL("1")) && catalog_check_is_critical(check)));
+}
+
+int v1_put_health(struct listing *listing, const struct catalog_node *node,
+                  const struct catalog_service *service)
+{
+    const struct http_request *request = listing->request;
     const struct catalog_check *check;
     struct buffer *out = listing->out;
-    bool passing, wanted = true;
-    const int rc = catalog_health_begin(&listing->health, listing->txn, node->name, service->id);
+    bool wanted = true;
+    unsigned flags;
+    int rc = catalog_health_begin(&listing->health, listing->txn, node->name, service->id);
 
-    if (rc != STORE_OK) {
+    if (rc != STORE_OK || (rc = primary_flags(listing->txn, service, &flags)) != STORE_OK) {
         return rc;
     }
     listing_open(listing);
@@ -198,13 +214,21 @@ int v1_put_health(struct listing *listing, const struct catalog_node *node,
     listing_put_service(listing, service);
     json_member_open(out, "Checks", '[');
     while ((check = catalog_health_next(&listing->health)) != NULL) {
-        if (!catalog_check_is_passing(check) &&
-            ((health_parse_passing(request, &passing) && passing) ||
-             slice_equal(filter, SLICE_LITERAL("2")) ||
-             (slice_equal(filter, SLICE_LITERAL("1")) && catalog_check_is_critical(check)))) {
-            wanted = false;
+        struct catalog_check shown = *check;
+
+        /* Consul's agents and many clients evaluate the checks themselves. */
+        if (primary_ignores_check(flags, check)) {
+            shown.status = SLICE_LITERAL("passing");
+            shown.output = SLICE_LITERAL("Agent not reachable, but this instance still renews the "
+                                         "session of its Patroni leader lock");
         }
-        listing_put_check(listing, check);
+        wanted = health_put_instance_check(listing, &shown) && wanted;
+    }
+    if (primary_adds_check(flags)) {
+        struct primary_check added;
+
+        primary_check_make(&added, service);
+        wanted = health_put_instance_check(listing, &added.check) && wanted;
     }
     buffer_append_text(out, "]}");
     if (wanted) {
@@ -220,7 +244,7 @@ static int health_put_instance(struct listing *listing)
     struct catalog_service service;
     struct catalog_node node;
     bool wanted;
-    const int rc = listing_instance_next(listing, &service, &node, &wanted);
+    const int rc = listing_instance_next(listing, true, &service, &node, &wanted);
 
     return rc != STORE_OK || !wanted ? rc : v1_put_health(listing, &node, &service);
 }

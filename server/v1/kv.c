@@ -333,6 +333,19 @@ static bool kv_lock_session(struct http_request *request, const char *name, bool
     return false;
 }
 
+uint64_t v1_lock_trust(const struct http_request *request, struct slice key,
+                       const struct uuid *session)
+{
+    struct store_txn txn;
+    bool trusted = request->caller.unrestricted || !primary_is_member_key(key);
+
+    if (!trusted && store_read_begin(v1_of(request)->store, &txn) == STORE_OK) {
+        trusted = primary_trusts(&txn, &request->caller, key, session);
+        store_read_end(&txn);
+    }
+    return trusted ? 0 : PRIMARY_LOCK_UNTRUSTED;
+}
+
 static void kv_put(struct http_request *request)
 {
     const bool acquire = http_has_param(request, "acquire");
@@ -348,7 +361,8 @@ static void kv_put(struct http_request *request)
     if (acquire || release) {
         if (http_may(request, RESOURCE_KEY, request->rest, ACCESS_WRITE) &&
             kv_lock_session(request, acquire ? "acquire" : "release", acquire, &session)) {
-            kv_propose(request, acquire ? COMMAND_KV_LOCK : COMMAND_KV_UNLOCK, flags, 0, &session);
+            kv_propose(request, acquire ? COMMAND_KV_LOCK : COMMAND_KV_UNLOCK, flags,
+                       acquire ? v1_lock_trust(request, request->rest, &session) : 0, &session);
         }
     } else if (http_has_param(request, "cas")) {
         kv_propose(request, COMMAND_KV_CAS, flags, cas, &session);

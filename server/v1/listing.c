@@ -8,6 +8,7 @@
 #include <string.h>
 #include <uv.h>
 
+#include "kv/catalog/primary.h"
 #include "server/config/config.h"
 #include "server/json/catalog_json.h"
 #include "server/v1/v1.h"
@@ -392,13 +393,29 @@ int listing_instances_begin(struct http_request *request, struct store_txn *txn,
     return catalog_instances_begin(scan, txn, request->rest);
 }
 
-int listing_instance_next(struct listing *listing, struct catalog_service *service,
-                          struct catalog_node *node, bool *wanted)
+static bool listing_asks_for_leader(const struct http_request *request)
 {
-    const int rc = catalog_instances_next(&listing->scan, service, node);
+    for (size_t i = 0; i < request->param_count; i++) {
+        if (slice_equal(request->params[i].name, SLICE_LITERAL("tag")) &&
+            primary_is_leader_tag(request->params[i].value)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+int listing_instance_next(struct listing *listing, bool with_checks,
+                          struct catalog_service *service, struct catalog_node *node, bool *wanted)
+{
+    unsigned flags;
+    int rc = catalog_instances_next(&listing->scan, service, node);
 
     *wanted = rc == STORE_OK && listing_tags_match(listing->request, service->tags) &&
               listing_meta_matches(listing->request, node->meta);
+    if (*wanted && listing_asks_for_leader(listing->request)) {
+        rc = primary_flags(listing->txn, service, &flags);
+        *wanted = (flags & PRIMARY_OMITTED) == 0 || (with_checks && primary_adds_check(flags));
+    }
     return rc;
 }
 

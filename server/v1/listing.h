@@ -101,9 +101,11 @@ int listing_instances_index(struct http_request *request, struct store_txn *txn,
 int listing_instances_begin(struct http_request *request, struct store_txn *txn,
                             struct catalog_scan *scan);
 /* Reads the next instance and its node, both borrowed from the transaction. Sets `*wanted` if they
- * match every `tag` and `node-meta` parameter. Returns STORE_ENOTFOUND at the end. */
-int listing_instance_next(struct listing *listing, struct catalog_service *service,
-                          struct catalog_node *node, bool *wanted);
+ * match every `tag` and `node-meta` parameter. A leader's tag does not match an instance that is
+ * omitted from the primary's name, unless the listing is `with_checks` and one of those shows the
+ * omission. Returns STORE_ENOTFOUND at the end. */
+int listing_instance_next(struct listing *listing, bool with_checks,
+                          struct catalog_service *service, struct catalog_node *node, bool *wanted);
 /* Starts a listing of the service's instances, after the caller has validated the parameters. A
  * blocking query watches `topic` for this service. It uses request->state and sends the response,
  * including any error. */

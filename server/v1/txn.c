@@ -92,6 +92,7 @@ static const struct json_field txn_op_fields[] = {
 
 /* The result of parsing the request so far. */
 struct txn_read {
+    const struct http_request *request;
     const struct config *config;
     struct buffer ops;
     bool writes;
@@ -113,7 +114,12 @@ static bool txn_text_fits(struct txn_read *read, const char *name, struct slice 
 
 static void txn_put_op(struct txn_read *read, struct txn_op *op, struct slice verb)
 {
+    struct uuid session;
+
     op->verb = txn_verb_from(op->kind, verb);
+    if (op->verb == TXN_LOCK && uuid_parse(op->session, &session)) {
+        op->index = v1_lock_trust(read->request, op->key, &session);
+    }
     op->verb_text = op->verb == TXN_UNKNOWN ? verb : SLICE_EMPTY;
     read->writes = read->writes || txn_verb_writes(op->kind, op->verb);
     txn_op_encode(&read->ops, op);
@@ -541,7 +547,7 @@ static void txn_start_write(struct http_request *request, const struct buffer *o
 
 static void txn_handle(struct http_request *request)
 {
-    struct txn_read read = {.config = v1_of(request)->config};
+    struct txn_read read = {.request = request, .config = v1_of(request)->config};
     json_t *list = http_body_json(request, "Failed to parse body");
 
     if (list == NULL) {

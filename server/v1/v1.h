@@ -158,6 +158,11 @@ void v1_keyring_hear(struct v1 *v1, const struct gossip_event *event);
 bool v1_is_stored(const struct http_request *request, enum caller_resource resource,
                   struct slice name);
 
+/* Returns the compare-and-set index for an operation that locks `key`: PRIMARY_LOCK_UNTRUSTED if
+ * the caller must not tie an instance with this key (see primary_trusts), and otherwise 0. */
+uint64_t v1_lock_trust(const struct http_request *request, struct slice key,
+                       const struct uuid *session);
+
 /* Appends a KV entry as a JSON object in Consul's format. */
 void v1_put_kv_entry(struct buffer *out, const struct kv_entry *entry);
 

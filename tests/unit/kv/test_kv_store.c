@@ -656,7 +656,7 @@ static void a_full_store_takes_bookkeeping_only(void **state)
     for (int table = 0; table < STORE_TABLE_COUNT; table++) {
         const bool taken = table == STORE_META || table == STORE_INDEX ||
                            table == STORE_TOMBSTONE || table == STORE_LOCK_DELAY ||
-                           table == STORE_JOURNAL;
+                           table == STORE_JOURNAL || table == STORE_PRIMARY;
         check_ok(store_write_begin(fixture.store, &txn));
         check_rc(store_put(&txn, (enum store_table)table, text("new"), text("value")),
                  taken ? STORE_OK : STORE_EFULL);

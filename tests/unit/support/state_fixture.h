@@ -41,15 +41,13 @@ static inline void fixture_open(struct fixture *fixture)
 
 static inline void fixture_close(struct fixture *fixture)
 {
-    char path[1024];
     struct dirent *entry;
 
     store_close(fixture->store);
     DIR *dir = opendir(fixture->dir);
     assert_non_null(dir);
     while ((entry = readdir(dir)) != NULL) {
-        (void)snprintf(path, sizeof(path), "%s/%s", fixture->dir, entry->d_name);
-        (void)unlink(path);
+        (void)unlinkat(dirfd(dir), entry->d_name, 0);
     }
     (void)closedir(dir);
     assert_int_equal(rmdir(fixture->dir), 0);

@@ -1,0 +1,295 @@
+/* Reads the ties between service instances and Patroni's leader keys. */
+
+#include "kv/catalog/primary.h"
+
+#include <assert.h>
+
+#include "kv/catalog/catalog_key.h"
+
+/* The value of catalog_service.extra that marks a kept instance in a mirror. A client that can
+ * store this value on a server can also write the node's serfHealth check. */
+#define MIRROR_KEPT SLICE_LITERAL("{\"HoldsLeaderLock\":true}")
+#define CHECK_ID_PREFIX "_patroni_leader_lock:"
+
+/* --- keys and records --- */
+
+static void key_begin(struct primary_key *key, enum primary_record record)
+{
+    key->data[0] = (char)record;
+    key->size = 1;
+}
+
+/* Appends `text`. If it does not fit, the key gets a first byte that no record has. */
+static void key_add(struct primary_key *key, struct slice text, bool lower)
+{
+    if (text.size > sizeof(key->data) - key->size) {
+        key->data[0] = '\0';
+        return;
+    }
+    for (size_t i = 0; i < text.size; i++) {
+        key->data[key->size] = text.data[i];
+        if (lower) {
+            key->data[key->size] = slice_lower(text.data[i]);
+        }
+        key->size++;
+    }
+}
+
+static void key_add_instance(struct primary_key *key, struct slice node, struct slice service_id)
+{
+    key_add(key, node, true);
+    key_add(key, slice_from("", 1), false);
+    key_add(key, service_id, true);
+}
+
+/* The size comes first because a key may contain any byte, so no separator is safe. */
+static void key_add_cluster(struct primary_key *key, struct slice leader_key)
+{
+    const char size[2] = {(char)(leader_key.size >> 8), (char)leader_key.size};
+
+    key_add(key, slice_from(size, sizeof(size)), false);
+    key_add(key, leader_key, false);
+}
+
+static struct slice key_slice(const struct primary_key *key)
+{
+    return slice_from(key->data, key->size);
+}
+
+struct slice primary_key_of_tie(struct primary_key *key, struct slice node, struct slice service_id)
+{
+    key_begin(key, PRIMARY_RECORD_TIE);
+    key_add_instance(key, node, service_id);
+    return key_slice(key);
+}
+
+struct slice primary_key_in_cluster(struct primary_key *key, const struct primary_tie *tie)
+{
+    key_begin(key, PRIMARY_RECORD_CLUSTER);
+    key_add_cluster(key, tie->leader_key);
+    key_add_instance(key, tie->node, tie->service_id);
+    return key_slice(key);
+}
+
+struct slice primary_key_untrusted(struct primary_key *key, struct slice member_key)
+{
+    key_begin(key, PRIMARY_RECORD_UNTRUSTED);
+    key_add(key, member_key, false);
+    return key_slice(key);
+}
+
+void primary_tie_encode(struct buffer *out, const struct primary_tie *tie)
+{
+    buffer_put_u32(out, tie->flags);
+    buffer_put_u32(out, tie->port);
+    buffer_put_string(out, tie->node);
+    buffer_put_string(out, tie->service_id);
+    buffer_put_string(out, tie->service);
+    buffer_put_string(out, tie->leader_key);
+    buffer_put_string(out, tie->member);
+    buffer_put_string(out, tie->holder);
+    buffer_put_string(out, tie->address);
+    buffer_append(out, tie->session.bytes, UUID_BYTES);
+}
+
+bool primary_tie_decode(struct slice bytes, struct primary_tie *out)
+{
+    struct reader it = reader_from(bytes);
+
+    out->flags = reader_u32(&it);
+    out->port = reader_u32(&it);
+    out->node = reader_string(&it);
+    out->service_id = reader_string(&it);
+    out->service = reader_string(&it);
+    out->leader_key = reader_string(&it);
+    out->member = reader_string(&it);
+    out->holder = reader_string(&it);
+    out->address = reader_string(&it);
+    const struct slice session = reader_bytes(&it, UUID_BYTES);
+
+    if (!reader_done(&it)) {
+        return false;
+    }
+    memcpy(out->session.bytes, session.data, UUID_BYTES);
+    return catalog_name_valid(out->node) && catalog_name_valid(out->service) &&
+           catalog_name_valid(out->service_id) && out->service_id.size <= PRIMARY_ID_BYTES_MAX &&
+           out->leader_key.size > 0 && out->leader_key.size <= PRIMARY_KEY_BYTES_MAX;
+}
+
+/* --- ties --- */
+
+int primary_is_on(struct store_txn *txn, bool *on)
+{
+    struct slice value;
+    const int rc = store_get(txn, STORE_SETTING, PRIMARY_SETTING, &value);
+
+    *on = rc == STORE_OK;
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+int primary_index(struct store_txn *txn, uint64_t *index)
+{
+    return store_index_get(txn, PRIMARY_INDEX, index);
+}
+
+int primary_tie_get(struct store_txn *txn, struct slice node, struct slice service_id,
+                    struct primary_tie *out)
+{
+    struct primary_key key;
+    struct slice value;
+    const int rc =
+        store_get(txn, STORE_PRIMARY, primary_key_of_tie(&key, node, service_id), &value);
+
+    return rc == STORE_OK && !primary_tie_decode(value, out) ? STORE_ECORRUPT : rc;
+}
+
+int primary_scan_node(struct primary_scan *scan, struct store_txn *txn, struct slice node)
+{
+    return store_scan_begin(&scan->scan, txn, STORE_PRIMARY,
+                            primary_key_of_tie(&scan->prefix, node, SLICE_EMPTY));
+}
+
+int primary_scan_cluster(struct primary_scan *scan, struct store_txn *txn, struct slice leader_key)
+{
+    key_begin(&scan->prefix, PRIMARY_RECORD_CLUSTER);
+    if (leader_key.size > 0) {
+        key_add_cluster(&scan->prefix, leader_key);
+    }
+    return store_scan_begin(&scan->scan, txn, STORE_PRIMARY, key_slice(&scan->prefix));
+}
+
+int primary_scan_next(struct primary_scan *scan, struct primary_tie *out)
+{
+    struct slice key, value;
+    int rc = store_scan_next(&scan->scan, &key, &value);
+
+    if (rc == STORE_OK && scan->prefix.data[0] == PRIMARY_RECORD_CLUSTER) {
+        rc = store_get(scan->scan.txn, STORE_PRIMARY, value, &value);
+        rc = rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
+    }
+    return rc == STORE_OK && !primary_tie_decode(value, out) ? STORE_ECORRUPT : rc;
+}
+
+void primary_scan_end(struct primary_scan *scan)
+{
+    store_scan_end(&scan->scan);
+}
+
+/* --- lookups --- */
+
+bool primary_declared(const struct catalog_service *service, struct slice *leader_key,
+                      struct slice *member)
+{
+    if (service->meta.count < 4) { /* Two pairs. */
+        return false;
+    }
+    struct reader it = strings_begin(service->meta);
+    struct slice name, value;
+
+    *leader_key = *member = SLICE_EMPTY;
+    while (strings_next(&it, &name) && strings_next(&it, &value)) {
+        if (slice_equal(name, SLICE_LITERAL(PRIMARY_META_KEY))) {
+            const size_t slash = value.size > 0 && value.data[0] == '/';
+
+            *leader_key = slice_from(value.data + slash, value.size - slash);
+        } else if (slice_equal(name, SLICE_LITERAL(PRIMARY_META_MEMBER))) {
+            *member = value;
+        }
+    }
+    return leader_key->size > 0 && leader_key->size <= PRIMARY_KEY_BYTES_MAX && member->size > 0;
+}
+
+bool primary_concerns(const struct catalog_service *service)
+{
+    struct slice leader_key, member;
+
+    return service->id.size > 0 && service->id.size <= PRIMARY_ID_BYTES_MAX &&
+           (memchr(service->id.data, '/', service->id.size) != NULL ||
+            primary_declared(service, &leader_key, &member));
+}
+
+int primary_flags(struct store_txn *txn, const struct catalog_service *service, unsigned *flags)
+{
+    struct primary_tie tie;
+
+    *flags = 0;
+    if (!primary_concerns(service)) {
+        return STORE_OK;
+    }
+    const int rc = primary_tie_get(txn, service->node, service->id, &tie);
+
+    if (rc == STORE_OK) {
+        *flags = tie.flags;
+    } else if (slice_equal(service->extra, MIRROR_KEPT)) {
+        *flags = PRIMARY_KEPT;
+    }
+    return rc == STORE_ENOTFOUND ? STORE_OK : rc;
+}
+
+bool primary_is_leader_tag(struct slice tag)
+{
+    return slice_equal_nocase(tag, SLICE_LITERAL("primary")) ||
+           slice_equal_nocase(tag, SLICE_LITERAL("master")) ||
+           slice_equal_nocase(tag, SLICE_LITERAL("standby-leader"));
+}
+
+void primary_check_make(struct primary_check *out, const struct catalog_service *service)
+{
+    const size_t head = sizeof(CHECK_ID_PREFIX) - 1;
+
+    assert(head + service->id.size <= sizeof(out->id)); /* Tested by primary_concerns. */
+    memcpy(out->id, CHECK_ID_PREFIX, head);
+    memcpy(out->id + head, service->id.data, service->id.size);
+    /* The output does not name the holder, because the client may not be allowed to read keys. */
+    out->check = (struct catalog_check){
+        .node = service->node,
+        .id = slice_from(out->id, head + service->id.size),
+        .name = SLICE_LITERAL("Patroni Leader Lock"),
+        .status = SLICE_LITERAL("critical"),
+        .output = SLICE_LITERAL("Another member holds the Patroni leader lock"),
+        .service_id = service->id,
+        .service_name = service->name,
+        .service_tags = service->tags,
+        .create_index = service->create_index,
+        .modify_index = service->modify_index,
+    };
+}
+
+bool primary_ignores_check(unsigned flags, const struct catalog_check *check)
+{
+    return (flags & PRIMARY_KEPT) != 0 && check->service_id.size == 0 &&
+           slice_equal_nocase(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
+}
+
+int primary_mirror_adapt(struct store_txn *txn, struct catalog_registration *registration,
+                         struct buffer *checks, struct buffer *tags)
+{
+    struct catalog_service *service = &registration->service;
+    unsigned flags;
+    const int rc = primary_flags(txn, service, &flags);
+
+    buffer_clear(tags);
+    if (primary_adds_check(flags)) {
+        struct primary_check added;
+
+        primary_check_make(&added, service);
+        catalog_check_encode(tags, &added.check);
+        buffer_put_string(checks, buffer_slice(tags));
+        registration->check_count++;
+    } else if ((flags & PRIMARY_OMITTED) != 0) {
+        struct reader it = strings_begin(service->tags);
+        struct slice tag;
+        uint32_t count = 0;
+
+        while (strings_next(&it, &tag)) {
+            if (!primary_is_leader_tag(tag)) {
+                strings_pack_add(tags, tag);
+                count++;
+            }
+        }
+        service->tags = strings_from_packed(buffer_slice(tags), count);
+    } else if ((flags & PRIMARY_KEPT) != 0) {
+        service->extra = MIRROR_KEPT;
+    }
+    return tags->failed || checks->failed ? STORE_ENOMEM : rc;
+}

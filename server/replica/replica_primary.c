@@ -1,0 +1,229 @@
+/* The parts of "the primary's name follows the lock" (docs/reference/primary-name.md) that are not
+ * deterministic. The leader turns the rule on once every server wants it, and reports whether a
+ * holder whose node has failed still renews its session. Every server logs and counts the results.
+ */
+
+#include <stdio.h>
+
+#include "server/base/duration.h"
+#include "server/base/log.h"
+#include "server/replica/replica_internal.h"
+
+#define PRIMARY_LOG "agent.server.primary"
+
+/* Interval at which the leader compares the holders' renewals with the failures of their nodes. */
+enum { PRIMARY_TURN_MS = 200 };
+
+/* --- agreeing on the rule --- */
+
+void replica_primary_announce(struct replica *replica)
+{
+    const char wanted = replica->options.primary_follows_lock ? 1 : 0;
+
+    /* Only the leader needs this. An older server that does not know the sender yet would close the
+     * link on an unknown frame. A lost frame is repeated with the next peer status. */
+    if (replica->leader != 0 && replica->leader != replica->id) {
+        (void)peers_send(replica->peers, replica->leader, MESSAGE_PRIMARY, slice_from(&wanted, 1));
+    }
+}
+
+/* Returns whether the rule should be on. A server that has not stated its wish may be too old for
+ * the command, so it prevents turning the rule on. It does not turn the rule off. */
+static bool primary_is_wanted(const struct replica *replica, bool on)
+{
+    const struct raft_configuration *configuration = raft_configuration(replica->raft);
+    bool wanted = replica->options.primary_follows_lock;
+
+    for (size_t i = 0; wanted && i < configuration->count; i++) {
+        const raft_id id = configuration->servers[i].id;
+        const struct replica_peer_status *peer = replica_peer_status_of(replica, id);
+
+        if (id != replica->id) {
+            wanted = peer != NULL && peer->knows_primary ? peer->wants_primary : on;
+        }
+    }
+    return wanted;
+}
+
+/* --- keeping a holder whose node has failed --- */
+
+/* Returns whether the holder has renewed its session within the TTL, and after the failure that has
+ * the state index `failed_index`. A new leader has seen no renewals, so it keeps nobody at first.
+ */
+static bool primary_holder_lives(struct replica *replica, struct store_txn *txn,
+                                 const struct primary_tie *tie, uint64_t failed_index,
+                                 uint64_t now_ms)
+{
+    const struct session_renewal *last =
+        session_timers_last_renewal(replica->sessions.timers, &tie->session);
+    struct session session;
+    uint64_t offset;
+
+    if (last == NULL || session_get(txn, &tie->session, &session) != STORE_OK ||
+        restore_index_offset(txn, &offset) != STORE_OK) {
+        return false;
+    }
+    /* The check of a kept holder may be rewritten, but it has been critical ever since. */
+    return duration_since_ms(last->at_ms, now_ms) <= session.ttl_ms &&
+           ((tie->flags & PRIMARY_KEPT) != 0 || last->index + offset >= failed_index);
+}
+
+/* Adds a command to `commands` for each holder whose PRIMARY_KEPT flag is out of date. */
+static void primary_find_keeps(struct replica *replica, struct store_txn *txn, uint64_t now_ms,
+                               struct buffer *commands)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+    struct catalog_check check;
+
+    if (primary_scan_cluster(&scan, txn, SLICE_EMPTY) != STORE_OK) {
+        return;
+    }
+    while (primary_scan_next(&scan, &tie) == STORE_OK) {
+        if (uuid_is_zero(&tie.session) ||
+            catalog_check_get(txn, tie.node, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check) !=
+                STORE_OK ||
+            !catalog_check_is_critical(&check)) {
+            continue;
+        }
+        const struct primary_keep keep = {
+            .node = tie.node,
+            .service_id = tie.service_id,
+            .session = tie.session,
+            .check_index = check.modify_index,
+            .kept = primary_holder_lives(replica, txn, &tie, check.modify_index, now_ms)};
+
+        if (keep.kept != ((tie.flags & PRIMARY_KEPT) != 0)) {
+            buffer_clear(&replica->command);
+            command_encode_primary_keep(&replica->command, &keep);
+            buffer_put_string(commands, buffer_slice(&replica->command));
+            commands->failed |= replica->command.failed;
+        }
+    }
+    primary_scan_end(&scan);
+}
+
+static void primary_on_proposed(void *context, enum replica_error error,
+                                const struct command_result *result)
+{
+    struct replica *replica = context;
+
+    (void)error; /* After a failure, the next turn finds the same work again. */
+    (void)result;
+    replica->primary.proposals--;
+}
+
+void replica_primary_turn(struct replica *replica, uint64_t now_ms)
+{
+    struct buffer commands = {0};
+    struct store_txn txn;
+    bool on;
+
+    if (replica->role != RAFT_LEADER || replica->sessions.timers_term != replica->term ||
+        replica->primary.proposals > 0 || now_ms < replica->primary.next_ms ||
+        store_read_begin(replica->store, &txn) != STORE_OK) {
+        return;
+    }
+    replica->primary.next_ms = now_ms + PRIMARY_TURN_MS;
+    if (primary_is_on(&txn, &on) == STORE_OK && primary_is_wanted(replica, on) != on) {
+        log_write(LOG_INFO, PRIMARY_LOG, "%s",
+                  on ? "turning primary_follows_lock off, because a server has it set to false"
+                     : "turning primary_follows_lock on, because all servers support it");
+        buffer_clear(&replica->command);
+        command_encode_primary_switch(&replica->command, !on);
+        buffer_put_string(&commands, buffer_slice(&replica->command));
+        commands.failed |= replica->command.failed;
+    } else {
+        primary_find_keeps(replica, &txn, now_ms, &commands);
+    }
+    store_read_end(&txn);
+    for (struct reader it = reader_from(buffer_slice(&commands));
+         !commands.failed && !reader_done(&it);) {
+        replica->primary.proposals++;
+        replica_attest(replica, reader_string(&it), &(struct journal_entry){0}, primary_on_proposed,
+                       replica);
+    }
+    buffer_deinit(&commands);
+}
+
+/* --- the log and the metrics --- */
+
+void replica_primary_report(enum journal_kind kind, const struct primary_tie *tie)
+{
+    const char *what =
+        kind == JOURNAL_PRIMARY_OMITTED
+            ? "omitting an instance from the primary's name, because another member holds the lock"
+        : kind == JOURNAL_PRIMARY_KEPT
+            ? "keeping the lock's holder in DNS although its node has failed, because it still "
+              "renews its session"
+            : "no longer omitting an instance from the primary's name";
+
+    log_write(kind == JOURNAL_PRIMARY_ADMITTED ? LOG_INFO : LOG_WARN, PRIMARY_LOG,
+              "%s: node=%.*s service_id=\"%.*s\" key=\"%.*s\" holder=\"%.*s\"", what,
+              (int)tie->node.size, tie->node.data, (int)tie->service_id.size, tie->service_id.data,
+              (int)tie->leader_key.size, tie->leader_key.data, (int)tie->holder.size,
+              tie->holder.data);
+}
+
+/* Sets the gauge of an omitted instance. The registry cannot remove a metric, so only the first
+ * REPLICA_OMITTED_SERIES_MAX instances get one. */
+static void primary_gauge_instance(struct replica *replica, const struct primary_tie *tie)
+{
+    struct replica_primary *primary = &replica->primary;
+    char label[sizeof(primary->series[0].label)];
+    size_t at = 0;
+
+    (void)snprintf(label, sizeof(label), "member=%.*s/%.*s", (int)tie->node.size, tie->node.data,
+                   (int)tie->service_id.size, tie->service_id.data); /* May be truncated. */
+    for (char *c = strchr(label, '=') + 1; *c != '\0'; c++) {
+        if (*c <= ' ' || *c > '~' || strchr(":|,#@", *c) != NULL) {
+            *c = '_'; /* statsd cannot escape these. */
+        }
+    }
+    while (at < primary->series_count && strcmp(primary->series[at].label, label) != 0) {
+        at++;
+    }
+    if (at == REPLICA_OMITTED_SERIES_MAX) {
+        return;
+    }
+    if (at == primary->series_count) {
+        memcpy(primary->series[at].label, label, sizeof(label));
+        primary->series[at].metric =
+            metrics_add(replica->options.metrics, METRIC_GAUGE, "primary.not_holder", label,
+                        "1 while this instance is omitted because another member holds the lock");
+        primary->series_count++;
+    }
+    metrics_gauge(replica->options.metrics, primary->series[at].metric, 1);
+}
+
+void replica_primary_metrics(struct replica *replica)
+{
+    struct metrics *metrics = replica->options.metrics;
+    struct primary_scan scan;
+    struct primary_tie tie;
+    struct store_txn txn;
+    unsigned omitted = 0, kept = 0;
+    bool on;
+
+    if (store_read_begin(replica->store, &txn) != STORE_OK) {
+        return;
+    }
+    if (primary_is_on(&txn, &on) == STORE_OK &&
+        primary_scan_cluster(&scan, &txn, SLICE_EMPTY) == STORE_OK) {
+        for (size_t i = 0; i < replica->primary.series_count; i++) {
+            metrics_gauge_end(metrics, replica->primary.series[i].metric);
+        }
+        while (primary_scan_next(&scan, &tie) == STORE_OK) {
+            kept += (tie.flags & PRIMARY_KEPT) != 0;
+            if ((tie.flags & PRIMARY_OMITTED) != 0) {
+                omitted++;
+                primary_gauge_instance(replica, &tie);
+            }
+        }
+        primary_scan_end(&scan);
+        metrics_gauge(metrics, METRIC_PRIMARY_FOLLOWS_LOCK, on ? 1 : 0);
+        metrics_gauge(metrics, METRIC_PRIMARY_KEPT, kept);
+        metrics_gauge(metrics, METRIC_PRIMARY_OMITTED, omitted);
+    }
+    store_read_end(&txn);
+}

@@ -1,0 +1,167 @@
+/* Parses the names and values that Patroni writes (patroni/dcs/consul.py, versions 3 and 4). */
+
+#include "server/state/patroni.h"
+
+enum { SERVICE_NAME_BYTES_MAX = 230 }; /* Patroni cuts a service name to this length. */
+
+static struct slice text_after(struct slice text, size_t size)
+{
+    return slice_from(text.data + size, text.size - size);
+}
+
+/* Removes `end` from the end of `*text`. Returns false if the text does not end with it. */
+static bool text_strip(struct slice *text, struct slice end)
+{
+    if (text->size < end.size || !slice_equal(text_after(*text, text->size - end.size), end)) {
+        return false;
+    }
+    text->size -= end.size;
+    return true;
+}
+
+static bool is_digit(char c)
+{
+    return c >= '0' && c <= '9';
+}
+
+/* --- keys and sessions --- */
+
+bool patroni_leader_key(struct slice key, struct slice *prefix)
+{
+    *prefix = key;
+    return text_strip(prefix, PATRONI_LEADER);
+}
+
+bool patroni_member_key_next(struct slice key, struct slice *prefix, struct slice *member)
+{
+    const struct slice middle = PATRONI_MEMBERS;
+    const size_t from = prefix->size + 1;
+    const char *found =
+        from < key.size ? memmem(key.data + from, key.size - from, middle.data, middle.size) : NULL;
+
+    if (found == NULL) {
+        return false;
+    }
+    *prefix = slice_from(key.data, (size_t)(found - key.data));
+    *member = text_after(key, prefix->size + middle.size);
+    return true;
+}
+
+static bool ends_with_segments(struct slice path, struct slice segments)
+{
+    return text_strip(&path, segments) && (path.size == 0 || path.data[path.size - 1] == '/');
+}
+
+bool patroni_session_matches(struct slice session_name, struct slice prefix, struct slice member,
+                             struct slice *scope)
+{
+    struct slice before_group = prefix;
+
+    *scope = session_name;
+    if (member.size == 0 || !text_strip(scope, member) || !text_strip(scope, SLICE_LITERAL("-")) ||
+        scope->size == 0) {
+        return false;
+    }
+    while (before_group.size > 0 && is_digit(before_group.data[before_group.size - 1])) {
+        before_group.size--;
+    }
+    return ends_with_segments(prefix, *scope) ||
+           (before_group.size < prefix.size && text_strip(&before_group, SLICE_LITERAL("/")) &&
+            ends_with_segments(before_group, *scope));
+}
+
+void patroni_service_name(struct buffer *out, struct slice scope)
+{
+    const size_t end = out->size + SERVICE_NAME_BYTES_MAX;
+
+    for (size_t i = 0; i < scope.size; i++) {
+        const char c = slice_lower(scope.data[i]);
+
+        if (is_digit(c) || (c >= 'a' && c <= 'z')) {
+            buffer_append_char(out, c);
+        } else if (c == '-' || c == '.' || c == ' ' || c == '_') {
+            buffer_append_char(out, '-');
+        } else {
+            buffer_printf(out, "u%04u", (unsigned char)c);
+        }
+    }
+    out->size = out->size < end ? out->size : end;
+}
+
+/* --- the value of a member key --- */
+
+/* Returns the string member `name` of a JSON object without decoding escapes, or an empty slice.
+ * Members of nested objects, such as Patroni's tags, are skipped. */
+static struct slice member_text(struct slice json, const char *name)
+{
+    struct slice last = SLICE_EMPTY; /* The previous string. */
+    bool is_value = false;
+    long depth = 0;
+
+    for (size_t i = 0; i < json.size; i++) {
+        const char c = json.data[i];
+
+        if (c == '"') {
+            const size_t begin = ++i;
+
+            while (i < json.size && json.data[i] != '"') {
+                i += json.data[i] == '\\' ? 2 : 1;
+            }
+            if (i >= json.size) {
+                break;
+            }
+            const struct slice text = slice_from(json.data + begin, i - begin);
+
+            if (depth == 1 && is_value && slice_equal(last, slice_from_text(name))) {
+                return text;
+            }
+            last = text;
+        } else if (c == ':' || c == ',') {
+            is_value = c == ':';
+        } else {
+            depth += (c == '{' || c == '[') - (c == '}' || c == ']');
+        }
+    }
+    return SLICE_EMPTY;
+}
+
+bool patroni_member_is_at(struct slice value, struct slice host, uint32_t port)
+{
+    const struct slice url = member_text(value, "conn_url");
+    const char *slashes = memmem(url.data, url.size, "://", 3);
+
+    if (slashes == NULL) {
+        return false;
+    }
+    struct slice rest = text_after(url, (size_t)(slashes - url.data) + 3);
+    size_t begin = 0, end = 0;
+
+    for (; end < rest.size && rest.data[end] != '/' && rest.data[end] != '?'; end++) {
+        begin = rest.data[end] == '@' ? end + 1 : begin;
+    }
+    rest = slice_from(rest.data + begin, end - begin);
+
+    uint64_t number = 0;
+
+    for (uint64_t unit = 1;
+         unit <= UINT16_MAX && rest.size > 0 && is_digit(rest.data[rest.size - 1]); unit *= 10) {
+        number += unit * (uint64_t)(rest.data[--rest.size] - '0');
+    }
+    if (number != port || !text_strip(&rest, SLICE_LITERAL(":"))) {
+        return false;
+    }
+    if (slice_starts_with(rest, SLICE_LITERAL("[")) && text_strip(&rest, SLICE_LITERAL("]"))) {
+        rest = text_after(rest, 1);
+    }
+    return slice_equal_nocase(rest, host);
+}
+
+bool patroni_member_leads(struct slice value)
+{
+    const struct slice role = member_text(value, "role");
+
+    return slice_equal(member_text(value, "state"), SLICE_LITERAL("running")) &&
+           (slice_equal(role, SLICE_LITERAL("primary")) ||
+            slice_equal(role, SLICE_LITERAL("master")) ||
+            slice_equal(role, SLICE_LITERAL("standby_leader")));
+}

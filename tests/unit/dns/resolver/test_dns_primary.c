@@ -1,0 +1,628 @@
+/* Tests that the primary's name follows Patroni's leader lock (docs/reference/primary-name.md).
+ *
+ * Each case is a script of commands for the state machine. Every query in it is answered three
+ * times: from the store, from a DNS thread's cache, and from a mirror. At the end, the same log is
+ * applied in one batch to a second store, which must reach the same state.
+ *
+ *   on, off                         turn the rule on or off
+ *   reg NODE ID HOST TAGS [KEY NAME]  register an instance of "pg" at 10.0.0.HOST, maybe declared
+ *   dereg NODE [ID]                 remove an instance or a node
+ *   check NODE ID STATUS            set an instance's check; with the ID serfHealth, the node's
+ *   session NAME NODE, end NAME     create or destroy a session; "#2" after a name is not part of
+ * it member KEY SESSION HOST [ROLE]  lock a member key; `rogue` does so without permission lock KEY
+ * SESSION VALUE, put KEY VALUE, del KEY keep NODE ID SESSION 0|1        the leader's finding for a
+ * holder whose node has failed save, restore                   take a backup, and restore it ask
+ * TAG HOSTS                   expect these hosts; "-" is no tag or no host flags NODE ID LETTERS
+ * expect these flags (see run_flags), or "untied" */
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+
+#include "dns/resolver/dns_resolver.h"
+#include "kv/catalog/catalog_health.h"
+#include "kv/util/hash.h"
+#include "server/state/command.h"
+#include "server/state/patroni.h"
+#include "tests/unit/support/dns_fixture.h"
+
+/* Member NAME of the scope pg under PREFIX, on node nHOST. Patroni registers before it writes the
+ * member key. */
+#define JOIN(prefix, name, host, tags)                                                             \
+    "reg n" host " pg/" name " " host " " tags "; session pg-" name " n" host "; member " prefix   \
+    "/members/" name " pg-" name " " host "; "
+#define LEAD(prefix, name) "lock " prefix "/leader pg-" name " " name "; "
+#define P "service/pg"
+/* a is the primary and b its replica. */
+#define PAIR JOIN(P, "a", "1", "primary,master") JOIN(P, "b", "2", "replica") LEAD(P, "a")
+#define PROMOTE_B "reg n2 pg/b 2 primary,master; "
+/* b has taken over, but the catalog still has a's old tags and its passing check. */
+#define FAILOVER PAIR "end pg-a; " LEAD(P, "b") PROMOTE_B
+/* The same two members, with services that are defined in files. */
+#define FILES                                                                                      \
+    "reg n1 lead 1 master " P "/leader a; reg n2 lead 2 master /" P "/leader b; "                  \
+    "session pg-a n1; session pg-b n2; "
+#define A_FAILS "check n1 serfHealth critical; "
+
+static struct script {
+    const char *name, *text;
+} scripts[] = {
+    /* The table of cases in the documentation. */
+    {"former primary cannot reach the servers",
+     "on;" FAILOVER "ask master 2; ask primary 2; ask MASTER 2; ask - 12; flags n1 pg/a o"},
+    {"former primary frozen with its session alive",
+     "on;" PAIR "del " P "/leader;" LEAD(P, "b") PROMOTE_B "ask master 2; flags n1 pg/a lo"},
+    {"holder not yet promoted",
+     "on;" PAIR "end pg-a;" LEAD(P, "b") "ask master -; ask replica 2;" PROMOTE_B "ask master 2"},
+    {"holder stopped", "on;" FAILOVER "check n2 pg/b critical; ask master -; dereg n2 pg/b;"
+                       "ask master -"},
+    {"holder's host dead", "on;" PAIR A_FAILS "ask master -"},
+    {"holder renews, gossip blocked",
+     "on;" PAIR "reg n1 other 9 master;" A_FAILS "keep n1 pg/a pg-a 1; ask master 1; ask - 12;"
+     "keep n1 pg/a pg-a 0; ask master -"},
+    {"failsafe mode", "on;" PAIR "end pg-a; end pg-b; ask master 1; flags n1 pg/a -"},
+    {"failsafe mode, agent dead",
+     "on;" PAIR "end pg-a;" A_FAILS "keep n1 pg/a pg-a 1; ask master -"},
+    {"pause, key deleted", "on;" PAIR "del " P "/leader; ask master 1"},
+    {"pause, second node promoted by hand",
+     "on;" PAIR PROMOTE_B "ask master 1; flags n2 pg/b lo; flags n1 pg/a lh"},
+    {"key without a session", "on;" PAIR PROMOTE_B "del " P "/leader; put " P "/leader b;"
+                              "ask master 12"},
+    {"value and session disagree", "on;" PAIR PROMOTE_B "put " P "/leader b; ask master 12"},
+    {"older snapshot restored",
+     "on;" PAIR PROMOTE_B "save; end pg-a;" LEAD(P, "b") "ask master 2; restore; ask master 1"},
+    {"one scope in two namespaces",
+     "on;" FAILOVER JOIN("other/pg", "c", "3", "master") JOIN("other/pg", "d", "4", "master")
+         LEAD("other/pg", "d") "ask master 24"},
+    {"two scopes with one service name",
+     "on;" FAILOVER "reg n3 PG/c 3 master; session PG-c n3; member service/PG/members/c PG-c 3;"
+     "reg n4 PG/d 4 master; session PG-d n4; member service/PG/members/d PG-d 4;"
+     "lock service/PG/leader PG-c c; ask master 23"},
+    {"Citus", "on;" JOIN(P "/0", "a", "1", "master") JOIN(P "/0", "b", "2", "master")
+                  JOIN(P "/12", "c", "3", "master") JOIN(P "/12", "d", "4", "master")
+                      LEAD(P "/0", "a") LEAD(P "/12", "d") "ask master 14"},
+    {"standby cluster with the same scope",
+     "on;" PAIR JOIN("dr/pg", "c", "3", "standby-leader") JOIN("dr/pg", "d", "4", "standby-leader")
+         LEAD("dr/pg", "d") "ask master 1; ask standby-leader 4"},
+    {"all members share one agent",
+     "on; reg n1 pg/a 1 master; reg n1 pg/b 2 master; session pg-a n1; session pg-b n1;"
+     "member " P "/members/a pg-a 1; member " P "/members/b pg-b 2;" LEAD(P, "b") "ask master 2"},
+    {"service_tags contains primary",
+     "on;" PAIR "reg n2 pg/b 2 primary,replica; ask primary 12; ask master 1"},
+    {"holder left tagged replica", "on;" FAILOVER "reg n2 pg/b 2 replica; ask master -"},
+    {"session and instance on different nodes",
+     "on;" JOIN(P, "b", "2", "master") "reg n1 pg/a 1 master; session pg-a n2;"
+                                       "member " P "/members/a pg-a 1;" LEAD(
+                                           P, "b") "ask master 12; flags n1 pg/a untied"},
+    {"no holder between two holders", "on;" FAILOVER "ask master 2; del " P "/leader;"
+                                      "ask master 12"},
+
+    /* The tie. */
+    {"other tags are not affected", "on;" PAIR "reg n2 pg/b 2 eu,master; ask master 1; ask eu 2"},
+    {"the member key comes first",
+     "on; session pg-a n1; reg n1 x 9 x; member " P "/members/a pg-a 1; reg n1 pg/a 1 master;"
+     "flags n1 pg/a l"},
+    {"conn_url differs", "on; reg n1 pg/a 1 master; session pg-a n1;"
+                         "member " P "/members/a pg-a 7; flags n1 pg/a untied"},
+    {"the prefix does not end with the scope",
+     "on;" JOIN("service/xpg", "a", "1", "master")
+         JOIN(P "/x1", "b", "2", "master") "flags n1 pg/a untied; flags n2 pg/b untied"},
+    {"names with slashes",
+     "on; reg n1 e/pg/members/a 1 master; session e/pg-members/a n1;"
+     "member s/e/pg/members/members/a e/pg-members/a 1; flags n1 e/pg/members/a l"},
+    {"a new address ends the tie", "on;" FAILOVER "reg n1 pg/a 5 master; ask master 25"},
+    {"removal ends the tie", "on;" FAILOVER "dereg n1; flags n1 pg/a untied;"
+                             "reg n1 pg/a 1 master; ask master 12"},
+    {"a new match replaces the tie",
+     "on;" FAILOVER "session pg-a#2 n1; member new/pg/members/a pg-a#2 1; ask master 12;"
+     "flags n1 pg/a l"},
+    {"two live matches cancel the tie",
+     "on;" PAIR PROMOTE_B "member new/pg/members/b pg-b 2; flags n2 pg/b untied; ask master 12"},
+    {"a member has two sessions",
+     "on;" PAIR PROMOTE_B "del " P "/leader; session pg-b#2 n2; lock " P "/leader pg-b#2 b;"
+     "ask master 2"},
+    {"a member has moved to another host",
+     "on;" PAIR "end pg-a;" JOIN(P, "a", "3", "master") LEAD(P, "a") "ask master 3"},
+    {"an untrusted key neither ties nor cancels",
+     "on;" PAIR PROMOTE_B "rogue evil/pg/members/b pg-b 2; ask master 1; end pg-a;"
+     "session pg-a#2 n1; rogue evil/pg/members/a pg-a#2 1; lock evil/pg/leader pg-b b;"
+     "reg n1 pg/a 1 master,x; ask master 12; save; restore; ask master 12"},
+
+    /* Keeping the holder. */
+    {"maintenance still counts",
+     "on;" PAIR A_FAILS "keep n1 pg/a pg-a 1; check n1 pg/a critical; ask master -"},
+    {"only the holder is kept",
+     "on;" PAIR "check n2 serfHealth critical; keep n2 pg/b pg-b 1; ask replica -"},
+    {"each failure needs its own renewal",
+     "on;" PAIR A_FAILS "keep n1 pg/a pg-a 1; check n1 serfHealth passing;" A_FAILS "ask master -"},
+    {"keeping ends with the lock",
+     "on;" PAIR A_FAILS "keep n1 pg/a pg-a 1; del " P "/leader; ask master -"},
+    {"a restore ends keeping",
+     "on;" PAIR A_FAILS "keep n1 pg/a pg-a 1; save; restore; ask master -"},
+
+    /* Services that are defined in files. */
+    {"declared: the holder alone",
+     "on;" FILES
+     "ask - 12;" LEAD(P, "a") "ask master 1; ask - 1; end pg-a; ask - 12;" LEAD(P, "b") "ask - 2"},
+    {"declared: a mistyped member hides nobody",
+     "on;" FILES "reg n1 lead 1 master " P "/leader A;" LEAD(P, "a") "ask - 12"},
+    {"declared: a mistyped key hides nobody",
+     "on;" FILES "reg n1 lead 1 master " P "/leder a;" LEAD(P, "a") "ask - 12"},
+    {"declared: the same member on every host",
+     "on;" FILES "reg n2 lead 2 master " P "/leader a;" LEAD(P, "a") "ask - 1"},
+    {"declared: the metadata is removed",
+     "on;" FILES LEAD(P, "a") "reg n2 lead 2 master; ask - 12"},
+    {"declared: the holder is kept",
+     "on;" FILES LEAD(P, "a") A_FAILS "ask - -; keep n1 lead pg-a 1; ask - 1"},
+    {"declared: the holder leads once it is promoted",
+     "on;" FILES LEAD(P, "a") "member " P "/members/a pg-a 1; flags n1 lead dlh;"
+                              "member " P "/members/a pg-a 1 primary; flags n1 lead dlhL"},
+
+    /* Turning the rule on and off. */
+    {"off: as Consul", FAILOVER "ask master 12; flags n2 pg/b untied"},
+    {"registered before the rule", PAIR PROMOTE_B "ask master 12; on; ask master 1; off;"
+                                                  "ask master 12; flags n1 pg/a untied"},
+    {"a backup keeps a tie that has outlived its session",
+     "on;" FAILOVER "save; dereg n1; restore; ask master 2"},
+    {"a backup from before the rule", PAIR PROMOTE_B "save; on; restore; ask master 1"},
+    {"a backup restored while the rule is off", "on;" FAILOVER "save; off; restore; ask master 12"},
+};
+
+struct run {
+    struct store *store;
+    struct dns_config config;
+    struct dns_resolver *cached, *plain;
+    struct dns_zone *cached_zone, *plain_zone;
+    struct buffer command, log, backup;
+    struct restore_sum sum;
+    uint64_t index;
+    char *words[8];
+};
+
+static struct store *store_in_memory(void)
+{
+    const struct store_options options = {.bytes_max = DNS_FIXTURE_STORE_BYTES};
+    struct store *store;
+    struct errmsg err;
+    bool wiped;
+
+    assert_int_equal(store_open(&options, &store, &wiped, &err), 0);
+    return store;
+}
+
+static struct slice word(const struct run *run, size_t at)
+{
+    return dns_fixture_slice(run->words[at]);
+}
+
+static void apply_in(struct store_txn *txn, uint64_t index, struct slice command)
+{
+    struct command_result result;
+
+    assert_int_equal(command_apply(txn, 1, index, command, NULL, &result), 0);
+    if (!result.ok) {
+        fail_msg("command %d was refused: %s", (int)index, result.error.text);
+    }
+}
+
+static void commit(struct store_txn *txn)
+{
+    assert_int_equal(store_write_commit(txn), 0);
+    store_changes_free(txn);
+}
+
+static void run_apply(struct run *run)
+{
+    struct store_txn txn;
+
+    assert_int_equal(store_write_begin(run->store, &txn), 0);
+    apply_in(&txn, ++run->index, buffer_slice(&run->command));
+    commit(&txn);
+    buffer_put_string(&run->log, buffer_slice(&run->command));
+    buffer_clear(&run->command);
+}
+
+static struct uuid session_id(struct slice name)
+{
+    const uint64_t hash = hash_slice(HASH_INITIAL, name);
+    struct uuid id = {{0}};
+
+    memcpy(id.bytes, &hash, sizeof(hash));
+    return id;
+}
+
+/* --- commands --- */
+
+static void encode_node(struct run *run, struct catalog_registration *registration,
+                        struct slice node)
+{
+    registration->node = (struct catalog_node){.name = node, .address = SLICE_LITERAL("10.9.9.9")};
+    command_encode_register(&run->command, registration);
+}
+
+static void encode_reg(struct run *run)
+{
+    struct buffer tags = {0}, meta = {0};
+    char address[32], pairs[256] = "";
+
+    for (char *comma = strchr(run->words[4], ','); comma != NULL; comma = strchr(comma, ',')) {
+        *comma = ' ';
+    }
+    if (run->words[5] != NULL) {
+        (void)snprintf(pairs, sizeof(pairs), PRIMARY_META_KEY " %s " PRIMARY_META_MEMBER " %s",
+                       run->words[5], run->words[6]);
+    }
+    (void)snprintf(address, sizeof(address), "10.0.0.%s", run->words[3]);
+    encode_node(
+        run,
+        &(struct catalog_registration){.has_service = true,
+                                       .service = {.id = word(run, 2),
+                                                   .name = SLICE_LITERAL("pg"),
+                                                   .address = slice_from_text(address),
+                                                   .port = 5432,
+                                                   .tags = dns_fixture_list(&tags, run->words[4]),
+                                                   .meta = dns_fixture_list(&meta, pairs)}},
+        word(run, 1));
+    buffer_deinit(&tags);
+    buffer_deinit(&meta);
+}
+
+static void add_check(struct buffer *checks, const struct catalog_check *check)
+{
+    struct buffer record = {0};
+
+    catalog_check_encode(&record, check);
+    buffer_put_string(checks, buffer_slice(&record));
+    buffer_deinit(&record);
+}
+
+static void encode_check(struct run *run)
+{
+    const bool of_node = strcmp(run->words[2], CATALOG_SERF_CHECK_ID) == 0;
+    struct buffer checks = {0};
+
+    add_check(&checks, &(struct catalog_check){.id = word(run, 2),
+                                               .status = word(run, 3),
+                                               .service_id = of_node ? SLICE_EMPTY : word(run, 2)});
+    encode_node(run,
+                &(struct catalog_registration){.check_count = 1, .checks = buffer_slice(&checks)},
+                word(run, 1));
+    buffer_deinit(&checks);
+}
+
+static void encode_session(struct run *run)
+{
+    encode_node(run, &(struct catalog_registration){0}, word(run, 2));
+    run_apply(run);
+    command_encode_session_create(
+        &run->command, &(struct session){.id = session_id(word(run, 1)),
+                                         .name = {run->words[1], strcspn(run->words[1], "#")},
+                                         .node = word(run, 2),
+                                         .behavior = SESSION_DELETE,
+                                         .ttl = SLICE_LITERAL("15s"),
+                                         .ttl_ms = 15000});
+}
+
+static void encode_member(struct run *run, uint64_t cas)
+{
+    const struct uuid id = session_id(word(run, 2));
+    char value[256];
+
+    (void)snprintf(value, sizeof(value),
+                   "{\"conn_url\":\"postgres://10.0.0.%s:5432/postgres\",\"state\":\"running\","
+                   "\"role\":\"%s\"}",
+                   run->words[3], run->words[4] == NULL ? "replica" : run->words[4]);
+    command_encode_kv(&run->command, COMMAND_KV_LOCK, word(run, 1), slice_from_text(value), 0, cas,
+                      &id);
+}
+
+static void encode_keep(struct run *run)
+{
+    struct catalog_check check;
+    struct store_txn txn;
+
+    assert_int_equal(store_read_begin(run->store, &txn), 0);
+    assert_int_equal(
+        catalog_check_get(&txn, word(run, 1), SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check), 0);
+    command_encode_primary_keep(&run->command,
+                                &(struct primary_keep){.node = word(run, 1),
+                                                       .service_id = word(run, 2),
+                                                       .session = session_id(word(run, 3)),
+                                                       .check_index = check.modify_index,
+                                                       .kept = run->words[4][0] == '1'});
+    store_read_end(&txn);
+}
+
+static void encode_restore(struct run *run)
+{
+    const struct uuid id = {{(uint8_t)run->index}};
+
+    command_encode_restore(&run->command, COMMAND_RESTORE_BEGIN, &id, SLICE_EMPTY, NULL);
+    run_apply(run);
+    command_encode_restore(&run->command, COMMAND_RESTORE_ADD, &id, buffer_slice(&run->backup),
+                           NULL);
+    run_apply(run);
+    command_encode_restore(&run->command, COMMAND_RESTORE_FINISH, &id, SLICE_EMPTY, &run->sum);
+}
+
+static void run_save(struct run *run)
+{
+    struct store_txn txn;
+    struct store_scan scan;
+    struct slice key, value;
+
+    assert_int_equal(store_read_begin(run->store, &txn), 0);
+    for (enum store_table table = STORE_INDEX; table < STORE_TABLE_COUNT; table++) {
+        assert_int_equal(store_scan_begin(&scan, &txn, table, SLICE_EMPTY), 0);
+        while (restore_takes(table) && store_scan_next(&scan, &key, &value) == 0) {
+            restore_record_put(&run->backup, table, key, value);
+            restore_sum_add(&run->sum, table, key, value);
+        }
+        store_scan_end(&scan);
+    }
+    store_read_end(&txn);
+}
+
+/* --- expectations --- */
+
+/* Returns a store with the instances of "pg" as a server sends them to a mirror. */
+static struct store *mirror_of(struct store_txn *txn)
+{
+    struct store *mirror = store_in_memory();
+    struct buffer checks = {0}, tags = {0}, command = {0};
+    struct catalog_registration one = {.has_service = true};
+    struct catalog_health health = {0};
+    const struct catalog_check *check;
+    struct catalog_scan scan;
+    struct store_txn into;
+
+    assert_int_equal(store_write_begin(mirror, &into), 0);
+    assert_int_equal(catalog_instances_begin(&scan, txn, SLICE_LITERAL("pg")), 0);
+    while (catalog_instances_next(&scan, &one.service, &one.node) == 0) {
+        buffer_clear(&checks);
+        buffer_clear(&command);
+        assert_int_equal(catalog_health_begin(&health, txn, one.node.name, one.service.id), 0);
+        for (one.check_count = 0; (check = catalog_health_next(&health)) != NULL;
+             one.check_count++) {
+            add_check(&checks, check);
+        }
+        assert_int_equal(primary_mirror_adapt(txn, &one, &checks, &tags), 0);
+        one.checks = buffer_slice(&checks);
+        command_encode_register(&command, &one);
+        apply_in(&into, 1, buffer_slice(&command));
+    }
+    catalog_scan_end(&scan);
+    commit(&into);
+    catalog_health_deinit(&health);
+    buffer_deinit(&checks);
+    buffer_deinit(&tags);
+    buffer_deinit(&command);
+    return mirror;
+}
+
+/* Sends a query, and writes the last digits of the addresses in the response to `hosts`. */
+static void resolve(struct dns_resolver *resolver, struct dns_zone *zone, struct store *store,
+                    const char *tag, char hosts[16])
+{
+    static uint8_t response[DNS_MESSAGE_BYTES_MAX];
+    uint8_t query[DNS_UDP_BYTES_DEFAULT];
+    struct buffer text = {0};
+    struct store_txn txn;
+    char question[64];
+    uint64_t seed = 1;
+    size_t count = 0;
+
+    (void)snprintf(question, sizeof(question), "%s%spg.service.consul A", tag[0] == '-' ? "" : tag,
+                   tag[0] == '-' ? "" : ".");
+    const size_t size = dns_fixture_query(question, 0, query, sizeof(query));
+
+    assert_int_equal(store_read_begin(store, &txn), 0);
+    if (resolver->cache != NULL) {
+        dns_cache_renew(resolver->cache, &txn);
+    }
+    dns_fixture_print(response,
+                      dns_resolver_answer(resolver, zone, &txn, query, size, true,
+                                          DNS_FIXTURE_NOW_S, &seed, response, sizeof(response)),
+                      &text);
+    store_read_end(&txn);
+    assert_null(strstr(text.data, "SERVFAIL"));
+    strcpy(hosts, "-");
+    for (const char *at = text.data; (at = strstr(at, "10.0.0.")) != NULL; at++) {
+        hosts[count++] = at[strlen("10.0.0.")];
+        hosts[count] = '\0';
+    }
+    buffer_deinit(&text);
+}
+
+static void run_ask(struct run *run)
+{
+    char plain[16], cached[16], mirrored[16];
+    struct store_txn txn;
+
+    assert_int_equal(store_read_begin(run->store, &txn), 0);
+    struct store *mirror = mirror_of(&txn);
+
+    store_read_end(&txn);
+    resolve(run->plain, run->plain_zone, run->store, run->words[1], plain);
+    resolve(run->cached, run->cached_zone, run->store, run->words[1], cached);
+    resolve(run->plain, run->plain_zone, mirror, run->words[1], mirrored);
+    store_close(mirror);
+    if (strcmp(plain, run->words[2]) != 0 || strcmp(cached, plain) != 0 ||
+        strcmp(mirrored, plain) != 0) {
+        fail_msg("ask %s %s: store %s, cache %s, mirror %s", run->words[1], run->words[2], plain,
+                 cached, mirrored);
+    }
+}
+
+static void run_flags(struct run *run)
+{
+    static const char letters[] = "dlhokL"; /* In the order of enum primary_flag. */
+    char found[8] = "untied";
+    struct primary_tie tie;
+    struct store_txn txn;
+
+    assert_int_equal(store_read_begin(run->store, &txn), 0);
+    if (primary_tie_get(&txn, word(run, 1), word(run, 2), &tie) == 0) {
+        memcpy(found, "-\0\0\0\0\0\0", sizeof(found));
+        for (size_t bit = 0, count = 0; letters[bit] != '\0'; bit++) {
+            if ((tie.flags >> bit & 1) != 0) {
+                found[count++] = letters[bit];
+            }
+        }
+    }
+    store_read_end(&txn);
+    assert_string_equal(found, run->words[3]);
+}
+
+/* --- scripts --- */
+
+static bool is(const struct run *run, const char *verb)
+{
+    return strcmp(run->words[0], verb) == 0;
+}
+
+static void run_encode(struct run *run)
+{
+    const struct uuid id = session_id(word(run, is(run, "end") ? 1 : 2));
+
+    if (is(run, "on") || is(run, "off")) {
+        command_encode_primary_switch(&run->command, is(run, "on"));
+    } else if (is(run, "reg")) {
+        encode_reg(run);
+    } else if (is(run, "dereg")) {
+        command_encode_deregister(&run->command, word(run, 1), word(run, 2), SLICE_EMPTY);
+    } else if (is(run, "check")) {
+        encode_check(run);
+    } else if (is(run, "session")) {
+        encode_session(run);
+    } else if (is(run, "end")) {
+        command_encode_session_destroy(&run->command, &id, SLICE_EMPTY);
+    } else if (is(run, "member") || is(run, "rogue")) {
+        encode_member(run, is(run, "rogue") ? PRIMARY_LOCK_UNTRUSTED : 0);
+    } else if (is(run, "lock")) {
+        command_encode_kv(&run->command, COMMAND_KV_LOCK, word(run, 1), word(run, 3), 0, 0, &id);
+    } else if (is(run, "put") || is(run, "del")) {
+        command_encode_kv(&run->command, is(run, "put") ? COMMAND_KV_SET : COMMAND_KV_DELETE,
+                          word(run, 1), word(run, 2), 0, 0, NULL);
+    } else if (is(run, "keep")) {
+        encode_keep(run);
+    } else {
+        assert_string_equal(run->words[0], "restore");
+        encode_restore(run);
+    }
+}
+
+static void run_step(struct run *run, char *step)
+{
+    char hosts[16];
+
+    for (size_t i = 0; i < sizeof(run->words) / sizeof(run->words[0]); i++) {
+        run->words[i] = strtok_r(step, " ", &step);
+    }
+    if (is(run, "ask")) {
+        run_ask(run);
+    } else if (is(run, "flags")) {
+        run_flags(run);
+    } else if (is(run, "save")) {
+        run_save(run);
+    } else {
+        run_encode(run);
+        run_apply(run);
+        /* The second query caches the service, so the next command must invalidate the cache. */
+        resolve(run->cached, run->cached_zone, run->store, "-", hosts);
+        resolve(run->cached, run->cached_zone, run->store, "-", hosts);
+    }
+}
+
+/* Servers split the log into batches in different ways, which must not affect the state. */
+static void expect_same_in_one_batch(struct run *run)
+{
+    struct store *other = store_in_memory();
+    struct reader it = reader_from(buffer_slice(&run->log));
+    struct store_txn txn;
+    uint64_t batched, single;
+
+    assert_int_equal(store_write_begin(other, &txn), 0);
+    for (uint64_t index = 1; !reader_done(&it); index++) {
+        apply_in(&txn, index, reader_string(&it));
+    }
+    assert_int_equal(store_checksum(&txn, &batched), 0);
+    commit(&txn);
+    store_close(other);
+    assert_int_equal(store_read_begin(run->store, &txn), 0);
+    assert_int_equal(store_checksum(&txn, &single), 0);
+    store_read_end(&txn);
+    assert_int_equal(batched, single);
+}
+
+static void run_script(void **state)
+{
+    const struct script *script = *state;
+    struct run run = {.store = store_in_memory(),
+                      .config = {.domain = "consul", .datacenter = "dc1"},
+                      .cached = dns_resolver_new(),
+                      .plain = dns_resolver_new()};
+    char *text = strdup(script->text);
+    char *rest = text;
+
+    run.cached->cache = dns_cache_new();
+    run.cached_zone = dns_zone_new(&run.config);
+    run.plain_zone = dns_zone_new(&run.config);
+    for (char *step; (step = strtok_r(rest, ";", &rest)) != NULL;) {
+        run_step(&run, step);
+    }
+    expect_same_in_one_batch(&run);
+    free(text);
+    dns_zone_free(run.cached_zone);
+    dns_zone_free(run.plain_zone);
+    dns_cache_free(run.cached->cache);
+    dns_resolver_free(run.cached);
+    dns_resolver_free(run.plain);
+    buffer_deinit(&run.command);
+    buffer_deinit(&run.log);
+    buffer_deinit(&run.backup);
+    store_close(run.store);
+}
+
+static void conn_url_is_read_as_patroni_reads_it(void **state)
+{
+    static const struct {
+        const char *value, *host;
+        bool matches;
+    } cases[] = {
+        {"{\"conn_url\": \"postgres://db1:5432/postgres\"}", "db1", true},
+        {"{\"conn_url\":\"postgres://u:p@DB1:5432?x=/\"}", "db1", true},
+        {"{\"conn_url\":\"postgres://[fd00::1]:5432/postgres\"}", "fd00::1", true},
+        {"{\"a\":\"\\\"}\",\"b\":[1,{}],\"conn_url\":\"postgres://db1:5432\"}", "db1", true},
+        {"{\"tags\":{\"conn_url\":\"postgres://db1:5432/\"}}", "db1", false},
+        {"{\"a\":\"conn_url\",\"postgres://db1:5432/\":1}", "db1", false},
+        {"{\"conn_url\":\"postgres://db1:15432/postgres\"}", "db1", false},
+        {"{\"conn_url\":\"postgres://db1:1005432/postgres\"}", "db1", false},
+        {"{\"conn_url\":\"postgres://db1/postgres\"}", "db1", false},
+        {"{\"conn_url\":\"postgres://db1:5432/\\", "db1", false},
+        {"", "db1", false},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        if (patroni_member_is_at(slice_from_text(cases[i].value), slice_from_text(cases[i].host),
+                                 5432) != cases[i].matches) {
+            fail_msg("%s", cases[i].value);
+        }
+    }
+}
+
+int main(void)
+{
+    enum { COUNT = sizeof(scripts) / sizeof(scripts[0]) };
+    struct CMUnitTest tests[COUNT + 1] = {cmocka_unit_test(conn_url_is_read_as_patroni_reads_it)};
+
+    for (size_t i = 0; i < COUNT; i++) {
+        tests[i + 1] = (struct CMUnitTest){
+            .name = scripts[i].name, .test_func = run_script, .initial_state = &scripts[i]};
+    }
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

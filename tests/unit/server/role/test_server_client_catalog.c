@@ -285,6 +285,7 @@ static void start_agent(struct fixture *fixture)
 
     fixture->http.config.advertise_addr = address;
     assert_int_equal(agent_new(&options, &fixture->agent, &err), AGENT_OK);
+    agent_cluster_size(fixture->agent, 1000000); /* No periodic comparison may help the watch. */
     turn_until(&fixture->http, agent_is_settled(fixture->agent));
     client_catalog_watch(&fixture->catalog, fixture->agent, "node1");
     turn_until(&fixture->http, watch_waits(fixture));

@@ -106,6 +106,16 @@ void agent_settle(struct agent *agent);
 /* Returns whether the most recent agent_settle() has completed and no sync is overdue. */
 bool agent_is_settled(const struct agent *agent);
 
+/* Tells the agent which of its services are tied to a Patroni cluster (kv/catalog/primary.h),
+ * replacing the previous list. For each tie, `ties` has the service ID as written by
+ * buffer_put_string, and the flags as a u32. It is copied. Returns false and changes nothing if the
+ * list is malformed or memory runs out.
+ *
+ * When a tied service registers a new role, or the member of a declared tie becomes a running
+ * leader, its checks run at once and then repeatedly until they pass. A service whose member key is
+ * held is exempt from DeregisterCriticalServiceAfter. */
+bool agent_set_ties(struct agent *agent, struct slice ties);
+
 /* Permanently stops all writes to the catalog. Call it when the node leaves the cluster, because
  * the leader then removes the node from the catalog. */
 void agent_retire(struct agent *agent);

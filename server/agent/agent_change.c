@@ -124,6 +124,7 @@ void agent_service_remove(struct agent *agent, struct agent_service *service)
         agent_store_remove(agent->store, AGENT_STORE_SERVICES, id);
     }
     service->deleted = true;
+    service->role = 0;
     agent_sync_note(agent, &service->sync, AGENT_SYNC_DIRTY);
     agent_sync_kick(agent);
     agent_check_kick_aliases(agent);

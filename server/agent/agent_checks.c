@@ -110,11 +110,20 @@ void agent_check_update(struct agent_check *check, enum probe_status status, str
     agent_check_set(check, status, output);
 }
 
+static bool agent_check_hurries(const struct agent_check *check)
+{
+    return uv_now(check->agent->loop) < check->hurry_until_ms;
+}
+
 /* Applies the result of one run. The status changes only after enough consecutive results of the
  * same kind (success_before_passing, failures_before_critical). */
 static void agent_check_judge(struct agent_check *check, enum probe_status status,
                               struct slice output)
 {
+    if (status != PROBE_PASSING && agent_check_hurries(check)) {
+        return; /* The member may not have finished its change of role. */
+    }
+    check->hurry_until_ms = 0;
     if (status == PROBE_CRITICAL) {
         check->successes = 0;
         check->failures++;
@@ -146,7 +155,9 @@ static void agent_check_ran(struct agent_check *check)
 {
     const uint64_t interval_ms = agent_check_interval_ms(check);
 
-    agent_check_schedule(check, check->ran ? interval_ms : agent_random(interval_ms));
+    agent_check_schedule(check, agent_check_hurries(check) ? AGENT_HURRY_MS
+                                : check->ran               ? interval_ms
+                                                           : agent_random(interval_ms));
     if (!check->ran) {
         check->ran = true;
         agent_sync_kick(check->agent);
@@ -161,8 +172,8 @@ static void agent_check_on_probed(void *context, enum probe_status status, struc
 
     assert(check->magic == AGENT_CHECK_MAGIC);
     check->probe = NULL;
-    agent_check_ran(check);
     agent_check_judge(check, status, output);
+    agent_check_ran(check);
 }
 
 /* Returns whether the check must wait for the CA certificates to be loaded. Only https:// checks
@@ -329,8 +340,21 @@ void agent_check_run_now(struct agent_check *check)
     agent_check_schedule(check, 0);
 }
 
+void agent_check_hurry(struct agent_check *check, uint64_t until_ms)
+{
+    if (check->type != AGENT_CHECK_HTTP && check->type != AGENT_CHECK_TCP &&
+        check->type != AGENT_CHECK_SCRIPT) {
+        return;
+    }
+    check->hurry_until_ms = until_ms;
+    if (check->probe == NULL && check->script == NULL) {
+        agent_check_run_now(check);
+    }
+}
+
 void agent_check_stop(struct agent_check *check)
 {
+    check->hurry_until_ms = 0;
     (void)uv_timer_stop(&check->timer);
     if (check->probe != NULL) {
         probe_cancel(check->probe);
@@ -368,6 +392,15 @@ void agent_reap(struct agent *agent)
     const uint64_t now_ms = uv_now(agent->loop);
     size_t i = 0;
 
+    /* Patroni would not register a running member again, although it may later become the leader.
+     * The time starts afresh, so that a short gap between two member keys removes nothing. */
+    for (size_t k = 0; k < agent->check_count; k++) {
+        struct agent_check *check = agent->checks[k];
+
+        if (check->critical_since_ms != 0 && agent_primary_keeps(agent, check->spec.service_id)) {
+            check->critical_since_ms = now_ms;
+        }
+    }
     while (i < agent->check_count) {
         const struct agent_check *check = agent->checks[i];
         struct agent_service *service = agent_check_overdue(check, now_ms)

@@ -34,6 +34,10 @@ enum {
     AGENT_SCRIPT_TIMEOUT_MS_DEFAULT = 30 * 1000,
     AGENT_TLS_MS = 50,     /* interval at which an HTTPS check polls for the CA certificates */
     AGENT_ALIAS_MS = 1000, /* interval at which an alias check reads another node's checks */
+    /* Interval between the runs of a check after its Patroni member has taken a new role. */
+    AGENT_HURRY_MS = 250,
+    /* Maximum time for which such a check is repeated while it fails. */
+    AGENT_HURRY_MS_MAX = 10 * 1000,
     AGENT_DEREGISTER_MS_MIN = 60 * 1000,
     AGENT_REAP_MS = 30 * 1000,
     AGENT_FULL_SYNC_MS = 60 * 1000, /* interval between full comparisons, plus or minus 25% */
@@ -96,6 +100,10 @@ struct agent_service {
     uint64_t catalog_index;  /* ModifyIndex of the last catalog record that had the local tags */
     uint64_t replaced_tags;  /* hash of the tags that a registration last replaced */
     uint64_t stray_until_ms; /* Until this time, a delayed write may bring those tags back. */
+
+    /* agent_primary.c */
+    uint64_t role;          /* hash of the last tag as registered; 0 once deregistered */
+    uint64_t role_until_ms; /* Until this time, a tie makes the checks hurry for a new role. */
 };
 
 struct agent_check {
@@ -117,6 +125,7 @@ struct agent_check {
     bool unjudged;
     struct agent_sync sync;
     uint64_t output_due_ms;
+    uint64_t hurry_until_ms;    /* See agent_check_hurry(). */
     uint64_t critical_since_ms; /* 0 if the check is not critical or has had no result */
     uint64_t successes;         /* number of consecutive successes */
     uint64_t failures;
@@ -155,6 +164,7 @@ struct agent {
     struct agent_tls_work *tls_work; /* the job that is loading the CA certificates, or NULL */
     bool tls_ready;                  /* Loading has finished. If it failed, `tls` is NULL. */
     size_t alias_count;              /* number of running alias checks */
+    struct buffer ties;              /* See agent_set_ties(). */
 
     uv_timer_t sync_timer;
     uv_timer_t reap_timer;
@@ -347,6 +357,10 @@ int agent_refuse(struct errmsg *err, int code, const char *before, struct slice 
 void agent_check_start(struct agent_check *check);
 /* Schedules an immediate run of an HTTP, TCP or script check. No run may be in progress. */
 void agent_check_run_now(struct agent_check *check);
+/* Runs an HTTP, TCP or script check now, and then every AGENT_HURRY_MS until it passes or uv_now()
+ * reaches `until_ms`. Meanwhile, other results leave its status unchanged. Has no effect on other
+ * types of check. */
+void agent_check_hurry(struct agent_check *check, uint64_t until_ms);
 /* Stops a check. It can be started again later. */
 void agent_check_stop(struct agent_check *check);
 /* Sets the check's status and output, and logs a change of status. */
@@ -357,6 +371,14 @@ uint64_t agent_check_output_bytes_max(const struct agent_check *check);
 void agent_check_kick_aliases(struct agent *agent);
 /* Deregisters the services that have a check that has been critical for too long. */
 void agent_reap(struct agent *agent);
+
+/* --- agent_primary.c --- */
+
+/* Notes the role of a service that has just been registered together with its checks. If a client
+ * has changed the role of a tied service, hurries the checks. */
+void agent_primary_registered(struct agent *agent, struct agent_service *service, bool by_client);
+/* Returns whether the service is tied to a Patroni member whose member key is held. */
+bool agent_primary_keeps(const struct agent *agent, struct slice service_id);
 
 /* --- agent_tls.c --- */
 

@@ -372,6 +372,8 @@ int agent_service_add(struct agent_service_input *input, const json_t *json,
         agent_service_remove_other_checks(input);
     }
     json_decref(input->check_ids);
+    agent_primary_registered(input->agent, agent_service_find(input->agent, input->id),
+                             input->keep);
     return rc;
 }
 

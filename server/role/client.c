@@ -12,6 +12,7 @@
 #include "server/forward/upstream.h"
 #include "server/role/client_catalog.h"
 #include "server/role/client_dns.h"
+#include "server/role/client_ties.h"
 
 enum { CLIENT_PAUSE_MS = 3000 }; /* a gap this long between the one-second ticks is a pause */
 
@@ -19,6 +20,7 @@ struct client {
     struct daemon daemon;
     struct upstream *upstream;
     struct client_catalog catalog;
+    struct client_ties ties;
     struct client_dns *dns;        /* NULL if DNS is off */
     struct upstream_call *telling; /* the coordinate update or journal note in progress, or NULL */
     /* The length and the end of a pause that has not been reported to the servers yet. paused_ms is
@@ -60,6 +62,15 @@ static void client_on_back(void *context)
     upstream_reconnect(client->upstream);
 }
 
+/* Repeats the reads whose results may have changed although their indexes have not. */
+static void client_refresh(void *context)
+{
+    struct client *client = context;
+
+    client_dns_refresh(client->dns);
+    client_ties_refresh(&client->ties);
+}
+
 static const char *client_server_name(void *context)
 {
     const struct daemon *daemon = context;
@@ -93,6 +104,10 @@ static int client_start(void *context, struct errmsg *err)
         return -1;
     }
     client_catalog_watch(&client->catalog, daemon->agent, config->node_name);
+    if (config->primary_follows_lock) {
+        client_ties_start(&client->ties, daemon->loop, daemon->agent, client->upstream, config);
+    }
+    upstream_watch(client->upstream, client_refresh, client);
     return daemon_start_http(daemon, &http, err) != 0
                ? -1
                : client_dns_start(daemon, client->upstream, &client->dns, err);
@@ -104,6 +119,7 @@ static void client_stop(void *context)
     struct daemon *daemon = &client->daemon;
 
     daemon_stop_monitor(daemon);
+    client_ties_stop(&client->ties);
     daemon_stop_agent(daemon);
     client_catalog_deinit(&client->catalog);
     client_dns_stop(client->dns);
@@ -188,7 +204,7 @@ static void client_on_credentials(void *context, bool redial)
         upstream_set_servers(client->upstream, NULL, 0);
         client_on_member(client);
     }
-    client_dns_refresh(client->dns);
+    client_refresh(client);
 }
 
 static void client_read_metrics(void *context)

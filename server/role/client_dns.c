@@ -354,11 +354,6 @@ static int dns_open_handles(struct client_dns *dns, uv_loop_t *loop, struct errm
     return 0;
 }
 
-static void dns_on_connected(void *context)
-{
-    client_dns_refresh(context);
-}
-
 int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct client_dns **out,
                      struct errmsg *err)
 {
@@ -395,7 +390,6 @@ int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct cl
     if (daemon_dns_start(daemon, &source, &dns->dns, err) != 0) {
         return -1;
     }
-    upstream_watch(upstream, dns_on_connected, dns);
     dns_turn(dns);
     return 0;
 }
@@ -444,7 +438,6 @@ void client_dns_stop(struct client_dns *dns)
     if (dns == NULL) {
         return;
     }
-    upstream_watch(dns->upstream, NULL, NULL);
     daemon_dns_stop(dns->dns); /* Stop the DNS threads first, because they read the store. */
     dns->dns = NULL;
     if (dns->snapshots != NULL && dns->writer == NULL && dns->mirror != NULL &&

@@ -154,6 +154,8 @@ static int server_start(void *context, struct errmsg *err)
     if (daemon_start_agent(daemon, &catalog, err) != 0 || server_start_http(server, err) != 0) {
         return -1;
     }
+    server_ties_start(&server->ties, daemon->agent, server->store, server->watches,
+                      daemon->config->node_name);
     server->nodes_watch.on_wake = server_on_nodes_changed;
     server_watch_nodes(server);
     if (server_dns_start(daemon, server->replica, &server->dns, err) != 0) {
@@ -176,6 +178,7 @@ static void server_stop(void *context)
         watch_remove(server->watches, &server->nodes_watch);
     }
     server_acl_stop(&server->acl);
+    server_ties_stop(&server->ties);
     daemon_stop_agent(daemon);
     reconcile_stop(&server->reconcile);
     server_dns_stop(&server->dns);
@@ -285,6 +288,7 @@ static void server_tick(void *context, uint64_t elapsed_ms)
     struct replica_freshness freshness;
 
     server_acl_turn(&server->acl);
+    server_ties_turn(&server->ties);
     replica_freshness(server->replica, &freshness);
     if (freshness.known_leader) {
         server->was_led = true;

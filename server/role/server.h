@@ -14,6 +14,7 @@
 #include "server/role/server_acl.h"
 #include "server/role/server_agent.h"
 #include "server/role/server_dns.h"
+#include "server/role/server_ties.h"
 #include "server/rpc/rpc.h"
 
 struct server {
@@ -26,6 +27,7 @@ struct server {
     struct server_dns dns;
     struct server_acl acl;
     struct server_agent agent;
+    struct server_ties ties;
     uint64_t leaderless_ms;     /* how long this server has been without a leader */
     uint64_t leaderless_log_ms; /* determines the value of leaderless_ms at the next log message */
     bool leads;                 /* this server was the leader after the last leadership change */

@@ -1,0 +1,216 @@
+/* Tests how the agent treats the checks of services that are tied to a Patroni cluster. The checks
+ * connect to a local port and have an interval of years, so they run only if the agent hurries. */
+
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+#include <netinet/in.h>
+#include <sys/socket.h>
+
+#include "kv/catalog/primary.h"
+#include "tests/unit/support/agent_fixture.h"
+
+enum { WAIT_MS = 60 * 1000 };
+
+#define SERVICE_ID SLICE_LITERAL("pg/db1")
+
+static struct fixture *fixture;
+static int socket_fd; /* refuses connections until a test calls listen() */
+static unsigned socket_port;
+
+static int setup(void **state)
+{
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr = {htonl(INADDR_LOOPBACK)}};
+    socklen_t size = sizeof(address);
+
+    (void)state;
+    socket_fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    assert_int_equal(bind(socket_fd, (struct sockaddr *)&address, size), 0);
+    assert_int_equal(getsockname(socket_fd, (struct sockaddr *)&address, &size), 0);
+    socket_port = ntohs(address.sin_port);
+    fixture = fixture_new();
+    agent_open(fixture);
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    (void)state;
+    fixture_free(fixture);
+    (void)close(socket_fd);
+    return 0;
+}
+
+/* Registers the service as Patroni does. `status` matters only for the first registration. */
+static struct agent_check *register_role(const char *role, const char *status)
+{
+    struct errmsg err = {""};
+    char target[32];
+
+    (void)snprintf(target, sizeof(target), "127.0.0.1:%u", socket_port);
+    json_t *json = json_pack("{s:s, s:s, s:[s,s], s:{s:s, s:s, s:s, s:s}}", "Name", "pg", "ID",
+                             "pg/db1", "Tags", "site", role, "Check", "TCP", target, "Interval",
+                             "100000h", "Status", status, "DeregisterCriticalServiceAfter", "1m");
+
+    assert_int_equal(agent_service_register(fixture->agent, NULL, json, false, &err), AGENT_OK);
+    json_decref(json);
+    return agent_check_find(fixture->agent, SLICE_LITERAL("service:pg/db1"));
+}
+
+static void tie(struct slice service_id, unsigned flags)
+{
+    struct buffer ties = {0};
+
+    buffer_put_string(&ties, service_id);
+    buffer_put_u32(&ties, flags);
+    assert_true(agent_set_ties(fixture->agent, buffer_slice(&ties)));
+    buffer_deinit(&ties);
+}
+
+static bool runs_soon(const struct agent_check *check)
+{
+    return check->probe != NULL || uv_timer_get_due_in(&check->timer) <= AGENT_HURRY_MS;
+}
+
+/* Runs the event loop until the check has completed one more run. */
+static void run_once(struct agent_check *check)
+{
+    const uint64_t end_ms = uv_now(&fixture->http.loop) + WAIT_MS;
+    const uint64_t due = check->timer.start_id; /* libuv changes it when the timer is restarted. */
+
+    assert_true(runs_soon(check));
+    while (check->timer.start_id == due) {
+        assert_true(uv_now(&fixture->http.loop) < end_ms);
+        (void)uv_run(&fixture->http.loop, UV_RUN_ONCE);
+    }
+}
+
+/* Makes sure that a slow machine does not end the hurry. */
+static void extend(struct agent_check *check)
+{
+    assert_in_range(check->hurry_until_ms - uv_now(&fixture->http.loop), 1, AGENT_HURRY_MS_MAX);
+    check->hurry_until_ms = UINT64_MAX;
+}
+
+static void a_new_role_is_checked_until_it_passes(void **state)
+{
+    (void)state;
+    (void)register_role("replica", "critical");
+    tie(SERVICE_ID, 0);
+    struct agent_check *check = register_role("primary", "critical");
+
+    extend(check);
+    run_once(check);
+    run_once(check);
+    assert_int_equal(check->status, PROBE_CRITICAL);
+    assert_int_equal(listen(socket_fd, 8), 0);
+    run_once(check);
+    assert_int_equal(check->status, PROBE_PASSING);
+    assert_false(runs_soon(check));
+}
+
+static void the_inherited_status_lasts_until_the_deadline(void **state)
+{
+    (void)state;
+    (void)register_role("replica", "passing");
+    tie(SERVICE_ID, PRIMARY_LIVE);
+    struct agent_check *check = register_role("primary", "critical");
+
+    extend(check);
+    run_once(check);
+    assert_int_equal(check->status, PROBE_PASSING);
+    check->hurry_until_ms = uv_now(&fixture->http.loop);
+    run_once(check);
+    assert_int_equal(check->status, PROBE_CRITICAL);
+    assert_false(runs_soon(check));
+}
+
+/* Patroni deregisters the service while PostgreSQL is stopped, which ends the tie. */
+static void the_tie_may_follow_the_registration(void **state)
+{
+    (void)state;
+    const struct agent_check *check = register_role("primary", "critical");
+
+    tie(SLICE_LITERAL("pg/db2"), PRIMARY_LIVE);
+    assert_false(runs_soon(check));
+    tie(SERVICE_ID, PRIMARY_LIVE);
+    assert_true(runs_soon(check));
+}
+
+/* When the lock moves, the check is still the replica's. It would fail, and the primary's check
+ * would inherit the failure. */
+static void only_a_new_role_starts_a_check(void **state)
+{
+    (void)state;
+    tie(SERVICE_ID, PRIMARY_LIVE);
+    struct agent_check *check = register_role("replica", "critical");
+
+    assert_true(runs_soon(check));
+    (void)register_role("replica", "critical");
+    assert_false(runs_soon(check));
+    tie(SERVICE_ID, PRIMARY_LIVE | PRIMARY_HOLDER | PRIMARY_LEADING);
+    assert_false(runs_soon(check));
+    assert_true(agent_set_ties(fixture->agent, SLICE_EMPTY)); /* The rule is turned off. */
+    (void)register_role("primary", "critical");
+    assert_false(runs_soon(check));
+}
+
+static void a_declared_service_is_checked_once_its_member_leads(void **state)
+{
+    const unsigned holds = PRIMARY_DECLARED | PRIMARY_LIVE | PRIMARY_HOLDER;
+
+    (void)state;
+    struct agent_check *check = register_role("master", "critical");
+
+    tie(SERVICE_ID, holds);
+    assert_false(runs_soon(check));
+    tie(SERVICE_ID, holds | PRIMARY_LEADING);
+    extend(check);
+    check->hurry_until_ms = 0;
+    run_once(check);
+    tie(SERVICE_ID, holds | PRIMARY_LEADING | PRIMARY_KEPT);
+    assert_false(runs_soon(check));
+}
+
+/* Returns whether the service survives a check that has been critical for too long. */
+static bool survives(struct agent_check *check)
+{
+    check->critical_since_ms = uv_now(&fixture->http.loop) - AGENT_DEREGISTER_MS_MIN - 1;
+    agent_reap(fixture->agent);
+    return agent_service_find(fixture->agent, SERVICE_ID) != NULL;
+}
+
+static void a_running_member_stays_registered(void **state)
+{
+    (void)state;
+    struct agent_check *check = register_role("replica", "critical");
+
+    tie(SERVICE_ID, PRIMARY_LIVE);
+    assert_true(survives(check));
+    assert_false(agent_set_ties(fixture->agent, SLICE_LITERAL("garbage")));
+    assert_true(survives(check));
+    /* Once the member key has expired, the time counts from the start. */
+    tie(SERVICE_ID, 0);
+    agent_reap(fixture->agent);
+    assert_non_null(agent_service_find(fixture->agent, SERVICE_ID));
+    assert_false(survives(check));
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(a_new_role_is_checked_until_it_passes),
+        TEST(the_inherited_status_lasts_until_the_deadline),
+        TEST(the_tie_may_follow_the_registration),
+        TEST(only_a_new_role_starts_a_check),
+        TEST(a_declared_service_is_checked_once_its_member_leads),
+        TEST(a_running_member_stays_registered),
+    };
+
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -50,7 +50,10 @@ struct dns_config {
         uint32_t retry_s;   /* Default: 600. */
         uint32_t expire_s;  /* Default: 86400. */
         uint32_t min_ttl_s; /* Default: 0. */
+        /* The SOA record that answers an SOA query is owned by the queried name. */
+        bool use_query_name;
     } soa;
+    bool negative_ns; /* Negative responses have both an SOA record and an NS record. */
     /* Each is "ip", "ip:port" or "[ip6]:port". Entries in any other form are ignored. */
     const char *recursors[DNS_RECURSORS_MAX];
     size_t recursor_count;

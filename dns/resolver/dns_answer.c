@@ -64,24 +64,63 @@ static void resolver_begin(struct dns_resolver *r)
         (struct dns_name){.labels = r->query.name.wire, .size = (uint16_t)(r->query.name.size - 1)};
 }
 
-/* Answers an SOA or NS query with the domain's own records, whichever name in the domain was
- * queried. */
-static void answer_zone(struct dns_resolver *r)
+/* Returns an NS record with TTL 0 for the server that the SOA record names.
+ *
+ * c-ares 1.34 caches a NOERROR response for the lowest TTL of its records other than the SOA, and
+ * for an hour if there are none. This record keeps such a response out of its cache. */
+static struct dns_record uncacheable_ns(struct dns_resolver *r)
+{
+    return (struct dns_record){
+        .owner = &r->zone->domain_name, .type = DNS_NS, .target = &r->zone->server_name};
+}
+
+/* Answers an NS query with the domain's name servers, whichever name in the domain was queried. */
+static void answer_ns(struct dns_resolver *r)
 {
     struct dns_record servers[DNS_NAME_SERVERS_MAX];
-    const struct dns_record soa = dns_record_soa(r);
     const size_t count = dns_lookup_name_servers(r, servers);
 
-    if (r->query.type == DNS_SOA) {
-        dns_add_answer(r, &soa);
+    for (size_t i = 0; i < count; i++) {
+        dns_add_answer(r, &servers[i]);
+    }
+}
+
+/* Answers an SOA query for any name in the domain. PgBouncer polls the serial to notice a failover,
+ * so the response always has an NS record with TTL 0; see uncacheable_ns. */
+static void answer_soa(struct dns_resolver *r)
+{
+    struct dns_record servers[DNS_NAME_SERVERS_MAX];
+    struct dns_record soa = dns_record_soa(r);
+    size_t count = dns_lookup_name_servers(r, servers);
+
+    /* Most resolvers discard an answer record whose owner is not the queried name. */
+    if (r->zone->config.soa.use_query_name) {
+        soa.owner = &r->question_name;
+    }
+    dns_add_answer(r, &soa);
+    if (count == 0) {
+        servers[count++] = uncacheable_ns(r);
     }
     for (size_t i = 0; i < count; i++) {
-        if (r->query.type == DNS_SOA) {
-            dns_add_authority(r, &servers[i]);
-        } else {
-            dns_add_answer(r, &servers[i]);
-        }
+        servers[i].ttl_s = 0;
+        dns_add_authority(r, &servers[i]);
     }
+}
+
+/* Gives a negative response the form that RFC 2308, section 2, calls type 1: an SOA and an NS
+ * record. The SOA is added where Consul omits it, because NS records alone mean a referral. The
+ * real servers are not named, so that a client agent needs no other mirror entry to respond. */
+static void add_negative_ns(struct dns_resolver *r)
+{
+    if (r->answer_count > 0 || (r->rcode != DNS_NOERROR && r->rcode != DNS_NXDOMAIN)) {
+        return;
+    }
+    const struct dns_record soa = dns_record_soa(r);
+    const struct dns_record ns = uncacheable_ns(r);
+
+    r->authority_count = 0;
+    dns_add_authority(r, &soa);
+    dns_add_authority(r, &ns);
 }
 
 static void answer_in_domain(struct dns_resolver *r)
@@ -148,10 +187,15 @@ static void answer_question(struct dns_resolver *r)
             r->rcode = DNS_NOTIMP;
         } else if (r->txn == NULL) {
             r->failed = true;
-        } else if (type == DNS_SOA || type == DNS_NS) {
-            answer_zone(r);
+        } else if (type == DNS_SOA) {
+            answer_soa(r);
+        } else if (type == DNS_NS) {
+            answer_ns(r);
         } else {
             answer_in_domain(r);
+        }
+        if (r->zone->config.negative_ns) {
+            add_negative_ns(r);
         }
         break;
     }

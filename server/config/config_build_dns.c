@@ -221,6 +221,8 @@ void config_build_dns(struct config_builder *builder)
     dns->soa.expire_s =
         (uint32_t)builder_int(builder, "dns_config.soa.expire", 86400, 0, UINT32_MAX);
     dns->soa.min_ttl_s = (uint32_t)builder_int(builder, "dns_config.soa.min_ttl", 0, 0, UINT32_MAX);
+    dns->soa.use_query_name = builder_bool(builder, "dns_config.soa.use_query_name", false);
+    dns->negative_ns = builder_bool(builder, "dns_config.negative_ns", false);
     dns->advertise_ra = builder_bool(builder, "dns_config.advertise_ra", false);
     build_recursors(builder, dns);
     dns->recursor_timeout_ms =

@@ -4,6 +4,7 @@ Each rule receives the query, the preceding steps, the first difference as (path
 Consul's value, size of Consul's response), and the settings. It returns true if it explains the
 difference."""
 import json
+import re
 
 
 def sizes_are_compared(question, settings):
@@ -160,7 +161,14 @@ def names_that_lead_to_themselves(question, steps, found, settings):
         for address in (step["json"].get("Address"), step["json"].get("Service", {}).get("Address")))
 
 
+def name_servers_beside_the_soa(question, steps, found, settings):
+    """In the response to an SOA query, Proconsul's NS records have TTL 0 instead of node_ttl."""
+    return found[0] == ".records.authority" and bool(found[1]) and \
+        found[1] == [re.sub(r" \d+ NS ", " 0 NS ", text) for text in found[2]]
+
+
 RULES = [
+    name_servers_beside_the_soa,
     names_that_lead_to_themselves,
     spelling_of_addresses_behind_names,
     lies_are_passed_on,

@@ -8,6 +8,7 @@
 
 #include <cmocka.h>
 
+#include "kv/acl/caller.h"
 #include "tests/unit/support/dns_fixture.h"
 
 #define SOA "|ns consul 0 SOA ns.consul hostmaster.consul 1700000000 3600 600 86400 0"
@@ -359,6 +360,73 @@ static size_t count_of(const char *text, const char *part)
 }
 
 /* Queries a service of 200 instances with various transports, buffer sizes and limits. */
+#define PLACEHOLDER_NS "|ns consul 0 NS ns.consul"
+#define SOA_DATA " 0 SOA ns.consul hostmaster.consul 1700000000 3600 600 86400 0"
+
+static void soa_responses_have_an_ns_record_with_ttl_zero(void **state)
+{
+    struct dns_config config = fixture.config;
+    struct buffer no_rights = {0};
+    size_t size;
+
+    (void)state;
+    config.node_ttl_s = 30;
+    assert_string_equal(ask_as(&config, "pg.service.consul SOA", false, 0, &size),
+                        "NOERROR aa rd|an consul" SOA_DATA
+                        "|ar n1.node.dc1.consul 30 A 10.0.0.1|ns consul 0 NS n1.node.dc1.consul");
+    assert_string_equal(ask_as(&config, "consul NS", false, 0, &size),
+                        "NOERROR aa rd|an consul 30 NS n1.node.dc1.consul"
+                        "|ar n1.node.dc1.consul 30 A 10.0.0.1");
+
+    rights_put_head(&no_rights, SLICE_EMPTY, 0, false);
+    config.restricted = true;
+    config.rights = buffer_slice(&no_rights);
+    assert_string_equal(ask_as(&config, "pg.service.consul SOA", false, 0, &size),
+                        "NOERROR aa rd|an consul" SOA_DATA PLACEHOLDER_NS);
+    buffer_deinit(&no_rights);
+}
+
+static void the_queried_name_can_own_the_soa(void **state)
+{
+    struct dns_config config = fixture.config;
+    size_t size;
+
+    (void)state;
+    config.soa.use_query_name = true;
+    assert_string_equal(ask_as(&config, "Pg.service.consul SOA", false, 0, &size),
+                        "NOERROR aa rd|an Pg.service.consul" SOA_DATA
+                        "|ar n1.node.dc1.consul 0 A 10.0.0.1|ns consul 0 NS n1.node.dc1.consul");
+    assert_string_equal(ask_as(&config, "none.service.consul A", false, 0, &size), UNKNOWN);
+}
+
+static void negative_responses_can_have_an_ns_record(void **state)
+{
+    static const struct {
+        const char *question, *answer;
+    } cases[] = {
+        {"none.service.consul A", "NXDOMAIN aa rd" PLACEHOLDER_NS SOA},
+        {"none.node.consul A", "NXDOMAIN aa rd" PLACEHOLDER_NS SOA},
+        {"nonsense.consul A", "NXDOMAIN aa rd" PLACEHOLDER_NS SOA},
+        {"master.pg.service.consul AAAA", "NOERROR aa rd" PLACEHOLDER_NS SOA},
+        {"six.node.consul A", "NOERROR aa rd" PLACEHOLDER_NS SOA}, /* Has no SOA by default. */
+        /* Other responses do not change. */
+        {"master.pg.service.consul A", "NOERROR aa rd|an master.pg.service.consul 0 A 10.1.9.1"},
+        {"consul AXFR", "NOTIMP aa rd"},
+        {"_._tcp.service.consul SRV", "SERVFAIL aa rd"},
+        {"9.9.9.9.in-addr.arpa PTR", "SERVFAIL rd ra"},
+        {"example.org A", "REFUSED rd"},
+    };
+    struct dns_config config = fixture.config;
+    size_t size;
+
+    (void)state;
+    config.negative_ns = true;
+    config.node_ttl_s = 30;
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        assert_string_equal(ask_as(&config, cases[i].question, false, 0, &size), cases[i].answer);
+    }
+}
+
 static void answers_are_shortened_to_what_the_client_takes(void **state)
 {
     static const struct {
@@ -575,6 +643,9 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(questions_are_answered_as_recorded),
         cmocka_unit_test(settings_change_answers),
+        cmocka_unit_test(soa_responses_have_an_ns_record_with_ttl_zero),
+        cmocka_unit_test(the_queried_name_can_own_the_soa),
+        cmocka_unit_test(negative_responses_can_have_an_ns_record),
         cmocka_unit_test(answers_are_shortened_to_what_the_client_takes),
         cmocka_unit_test(metadata_yield_to_answers),
         cmocka_unit_test(every_instance_has_its_chance),

@@ -10,11 +10,15 @@ set -eu
 unit_tests=$(find tests/unit -name 'test_*.c' | xargs basename -s .c |
     grep -E '^test_(dns_(forward|upstream|recursor.*)|server_http(_framing)?)$')
 
+# Of the DNS recipes, PgBouncer and aiodns run behind one resolver that passes the SOA serial on
+# (dnsmasq) and one that does not (unbound).
+e2e_tests='test_patroni or (test_dns_clients and recursor) or (follows_a_failover and (dnsmasq or unbound))'
+
 case ${1:-} in
 install)
     install_packages build/install.log $(build_packages) file libcmocka-dev python3-pytest \
         python3-pytest-xdist python3-consul python3-dnspython python3-psycopg2 bind9-dnsutils \
-        dnsmasq-base patroni pgbouncer postgresql procps
+        dnsmasq-base patroni pgbouncer postgresql procps python3-aiodns unbound
     ;;
 build)
     sh tests/build.sh release proconsul $unit_tests
@@ -26,8 +30,9 @@ unit)
     python3 tests/tally.py ctest build/unit.xml build/release -R "^($(echo $unit_tests | tr ' ' '|'))\$"
     ;;
 e2e)
-    PROCONSUL_BINARY=/usr/bin/proconsul python3 tests/tally.py pytest build/e2e.xml -n 2 \
-        -k 'test_patroni or recursor' tests/e2e/test_patroni.py tests/e2e/test_dns_clients.py
+    PROCONSUL_BINARY=/usr/bin/proconsul python3 tests/tally.py pytest build/e2e.xml -n 3 \
+        -k "$e2e_tests" tests/e2e/test_patroni.py tests/e2e/test_dns_clients.py \
+        tests/e2e/test_dns_recipes.py
     ;;
 *)
     echo "usage: other_release.sh install|build|unit|e2e" >&2

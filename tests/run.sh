@@ -35,10 +35,10 @@ nftables musl-tools patroni postgresql pgbouncer dnsmasq-base unbound prometheus
 haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor libsystemd-shared systemd strace
 buildah ca-certificates debootstrap file git lintian chromium chromium-driver fonts-dejavu-core
 python3-consul python3-cryptography python3-dnspython python3-msgpack python3-psycopg2
-python3-requests python3-selenium"
+python3-requests python3-selenium python3-aiodns pgpool2"
 # Installing systemd-resolved would replace /etc/resolv.conf, so it is only unpacked, together
-# with the matching version of its library.
-packages_unpacked="systemd-resolved libsystemd-shared"
+# with the matching version of its library. An installed nscd would cache this machine's lookups.
+packages_unpacked="systemd-resolved libsystemd-shared nscd"
 
 release=$(. /etc/os-release && echo "${VERSION_CODENAME:-}")
 other_release=trixie
@@ -67,7 +67,7 @@ prepare_machine() {
 
 unpack_packages() {
     unpacked=$root/build/unpacked
-    [ -x "$unpacked/lib/systemd/systemd-resolved" ] && return
+    [ -x "$unpacked/lib/systemd/systemd-resolved" ] && [ -x "$unpacked/usr/sbin/nscd" ] && return
     mkdir -p "$unpacked"
     echo "Unpacking: $packages_unpacked"
     (

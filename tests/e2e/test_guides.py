@@ -73,7 +73,8 @@ class Host(NetworkServer):
         agent = "proconsul agent -node %s -config-file proconsul.hcl" % self.name
         commands = ([agent + " -config-file server.hcl"],
                     [agent + " -config-file db-replica.hcl", AS_POSTGRES + "patroni config.yml", AS_POSTGRES + "pgbouncer readers.ini"],
-                    [agent, "dnsmasq -d -C dnsmasq.conf", AS_POSTGRES + "pgbouncer writers.ini", "python3 application.py >wrote"])
+                    [agent + " -config-file dns.hcl",
+                     "dnsmasq -d -C dnsmasq.conf", AS_POSTGRES + "pgbouncer writers.ini", "python3 application.py >wrote"])
         with open(self.log_path, "a", encoding="utf-8") as log:
             self.programs = [subprocess.Popen(**self.shell("exec " + command), stdout=log, stderr=log) for command in commands[self.number // 10]]
 

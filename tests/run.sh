@@ -33,7 +33,7 @@ packages="$(build_packages) libcmocka-dev $clang_format python3 python3-pytest p
 packages_full="clang clang-tidy libclang-rt-dev curl bind9-dnsutils ldnsutils iproute2 procps
 nftables musl-tools patroni postgresql pgbouncer dnsmasq-base unbound prometheus bind9 dnsdist
 haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor libsystemd-shared systemd strace
-buildah ca-certificates debootstrap file git lintian chromium chromium-driver fonts-dejavu-core
+buildah netavark ca-certificates debootstrap file git lintian chromium chromium-driver fonts-dejavu-core
 python3-consul python3-cryptography python3-dnspython python3-msgpack python3-psycopg2
 python3-requests python3-selenium python3-aiodns pgpool2"
 # Installing systemd-resolved would replace /etc/resolv.conf, so it is only unpacked, together

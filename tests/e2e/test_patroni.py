@@ -63,6 +63,9 @@ def drill(cluster, group, hosts):
     report["promoted after"] = time.monotonic() - start
     group.wait_dns(primary, 120)
     report["DNS names it after"] = time.monotonic() - start
+    # The dead member is still tagged as the primary, so the real keys must have tied it to the lock.
+    omitted = [entry for entry in primary.server.get_json("/v1/operator/journal") if entry["Kind"] == "primary-omitted"]
+    assert [(entry["Status"], entry["Detail"]) for entry in omitted] == [(old.name, primary.name)]
     inserter.wait_progress(120)
     report["inserts acknowledged after"] = time.monotonic() - start
     inserter.check(primary)

@@ -11,6 +11,7 @@ import dns.query
 import pytest
 
 from cluster import DNS_PORT, PATIENT, Cluster, wait_for
+from wire import Caller
 
 MASTER = "a3f1c9d2-5b7e-4c60-9d18-2e4f6a8b0c1d"
 ACL = {"enabled": True, "default_policy": "deny", "tokens": {"agent": MASTER}}
@@ -125,6 +126,8 @@ def test_a_former_primary_is_omitted_and_the_reason_is_recorded(cluster):
     assert [entry["Service"]["ID"] for entry in health] == [entry["ServiceID"] for entry in catalog] == ["failover/m2"]
     pg.expect([2])
     pg.expect([1, 2], tag="")
+    found = Caller(pg.server)("Health.ServiceNodes", ServiceName="failover", TagFilter=True, ServiceTags=["master"])  # as a Consul agent asks
+    assert [entry["Service"]["ID"] for entry in found["Nodes"]] == ["failover/m2"]
 
     for server in cluster.servers:
         assert 'holds the lock: node=failover-n1 service_id="failover/m1" key="service/failover/leader" holder="m2"' in server.log()

@@ -4,10 +4,14 @@ import json
 import os
 import pathlib
 import subprocess
+import time
 
+import dns.exception
+import dns.message
+import dns.query
 import pytest
 
-from cluster import BINARY, ROOT, Cluster, wait_for
+from cluster import BINARY, DNS_PORT, ROOT, Cluster, wait_for
 
 LAST_RELEASE = pathlib.Path(ROOT, "tests", "last-release").read_text().strip()  # a commit id
 
@@ -70,6 +74,43 @@ def test_a_lock_is_held_all_the_way_up_and_back(former):
     with Cluster(1, binary=former) as cluster:
         wait_for("a restore", lambda: cluster.servers[0].request("PUT", "/v1/snapshot", snapshot)[0] == 200, 60)
         assert cluster.servers[0].get_json("/v1/kv/leader")[0]["Session"] == session
+
+
+def test_the_name_follows_the_lock_once_the_last_server_is_upgraded(former):
+    """The Patroni cluster is registered before the upgrade, and the client agent is never upgraded."""
+    with Cluster(3, {"performance": {"raft_multiplier": 3, "rpc_hold_timeout": "25s"}}, binary=former) as cluster:
+        agent, last = cluster.start_agent(), cluster.servers[2]
+        for name, address in (("a", "10.0.0.1"), ("b", "10.0.0.2")):
+            service = {"ID": "pg/" + name, "Service": "pg", "Port": 5432, "Tags": ["master"]}
+            assert last.request("PUT", "/v1/catalog/register", json.dumps({"Node": name, "Address": address, "Service": service}))[0] == 200
+            session = json.loads(last.request("PUT", "/v1/session/create", json.dumps({"Name": "pg-" + name, "Node": name, "Checks": []}))[2])["ID"]
+            assert last.put("service/pg/members/" + name, '{"conn_url": "postgres://%s:5432/postgres"}' % address, "?acquire=" + session)
+        assert last.put("service/pg/leader", "b", "?acquire=" + session)
+
+        def named(where):
+            try:
+                response = dns.query.udp(dns.message.make_query("master.pg.service.consul", "A"), where.address, 2, DNS_PORT)
+            except dns.exception.Timeout:
+                return None
+            return sorted(item.address for records in response.answer for item in records)
+
+        def upgrade(server):
+            server.stop()
+            cluster.binary = BINARY
+            server.start()
+            server.store("through", server.name)
+
+        upgrade(cluster.servers[0])
+        upgrade(cluster.servers[1])
+        wait_for("a leader of this version", lambda: cluster.wait_leader() is not last or last.request("POST", "/v1/operator/raft/transfer-leader") is None, 60)
+        # Nothing must happen now, so wait for the time in which the leader would have acted.
+        time.sleep(2)
+        for where in cluster.servers + [agent]:
+            wait_for("both members", lambda: named(where) == ["10.0.0.1", "10.0.0.2"], 60)
+        assert last.alive()
+        upgrade(last)
+        for where in cluster.servers + [agent]:
+            wait_for("the holder alone", lambda: named(where) == ["10.0.0.2"], 60)
 
 
 def test_a_folder_of_a_later_version_is_refused_and_left_as_it_is():

@@ -121,6 +121,8 @@ static struct script {
      "flags n1 pg/a l"},
     {"two live matches cancel the tie",
      "on;" PAIR PROMOTE_B "member new/pg/members/b pg-b 2; flags n2 pg/b untied; ask master 12"},
+    {"consecutive writes to the leader key",
+     "on;" FAILOVER "del " P "/leader; put " P "/leader x;" LEAD(P, "b") "ask master 2"},
     {"a member has two sessions",
      "on;" PAIR PROMOTE_B "del " P "/leader; session pg-b#2 n2; lock " P "/leader pg-b#2 b;"
      "ask master 2"},

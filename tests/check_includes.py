@@ -34,7 +34,7 @@ MODULES = (
     ("server/regex", "regex.h", BASE),
     ("server/filter", "filter.h", BASE + " server/regex"),
     ("server/json", "*", BASE + " server/state"),
-    ("server/explain", "explain.h", BASE + " session server/state"),
+    ("server/explain", "explain.h survey.h", BASE + " session server/state"),
     ("server/snapshot", "snapshot.h archive.h inspect.h", BASE + " raft server/state"),
     ("server/config", "config.h metadata.h policy.h", BASE + " dns/dns.h server/state"),
     ("server/gossip/core", "gossip.h gossip_message.h keyring.h", BASE),
@@ -53,7 +53,7 @@ MODULES = (
     ("server/daemon", "daemon.h daemon_dns.h",
      BASE + " dns/dns.h server/net server/state server/config server/gossip server/agent server/http server/v1"),
     ("server/role", "role.h",
-     BASE + " raft dns/dns.h server/net server/state server/snapshot server/config server/gossip server/forward server/mirror"
+     BASE + " raft dns/dns.h server/net server/state server/explain server/snapshot server/config server/gossip server/forward server/mirror"
      " server/replica server/reconcile server/agent server/http server/rpc server/v1 server/daemon"),
     ("server/cli", "cli.h",
      BASE + " raft session server/net server/regex server/snapshot server/config server/check server/agent server/v1/consul_state.h"

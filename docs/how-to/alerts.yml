@@ -16,6 +16,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} had no leader for more than 5 s of the last minute. Patroni demotes its primary if this lasts."
           page: docs/how-to/troubleshooting.md#the-cluster-has-no-leader
+      - alert: ProconsulPatroniNoPrimary
+        expr: max by (job) (consul_patroni_no_primary) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Nobody holds the leader lock of {{ $value }} Patroni clusters. The web UI shows which ones."
+          page: docs/how-to/troubleshooting.md#a-patroni-cluster-has-no-primary
+      - alert: ProconsulPatroniNameMismatch
+        expr: max by (job) (consul_patroni_name_mismatch) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The primary's name and the leader lock disagree in {{ $value }} Patroni clusters. The web UI shows which ones."
+          page: docs/how-to/troubleshooting.md#the-name-and-the-lock-disagree
       - alert: ProconsulNoServerToSpare
         expr: consul_autopilot_failure_tolerance < 1
         for: 2m

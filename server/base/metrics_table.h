@@ -92,6 +92,12 @@ METRIC(LOOP_STALL_MAX, GAUGE, "loop.stall_max", "",
 METRIC(MEMBERS_ALIVE, GAUGE, "members.alive", "", "Members that this agent considers alive")
 METRIC(MEMBERS_FAILED, GAUGE, "members.failed", "", "Members that this agent considers failed")
 METRIC(MONITOR_CLIENTS, GAUGE, "monitor.clients", "", "Clients that are streaming the agent's log")
+METRIC(PATRONI_CLUSTERS, GAUGE, "patroni.clusters", "",
+       "Patroni clusters, as counted by the leader")
+METRIC(PATRONI_NAME_MISMATCH, GAUGE, "patroni.name_mismatch", "",
+       "Patroni clusters whose lock holder is not the only healthy primary in the catalog")
+METRIC(PATRONI_NO_PRIMARY, GAUGE, "patroni.no_primary", "",
+       "Patroni clusters in which nobody holds the leader lock")
 METRIC(PRIMARY_FOLLOWS_LOCK, GAUGE, "primary.follows_lock", "",
        "1 while the primary's name follows the Patroni leader lock")
 METRIC(PRIMARY_KEPT, GAUGE, "primary.kept", "",

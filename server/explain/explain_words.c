@@ -113,6 +113,10 @@ static const struct verdict silent = {
 static const struct verdict unknown = {
     "unknown", "the session was not renewed in time, for an unknown reason",
     "Check the log of the session's client on {Node}, starting at the last renewal."};
+static const struct verdict omitted = {
+    "not-lock-holder", NULL,
+    "This is normal after a change of primary. If the instance stays omitted, check that "
+    "PostgreSQL on {Node} is stopped or read-only."};
 static const struct verdict flapping = {"check-flapping", "check {Check} is flapping",
                                         "Increase the check's timeout or failures_before_critical, "
                                         "and do not make sessions depend on this check."};
@@ -212,6 +216,9 @@ static const struct verdict *judge(const struct explain_case *found)
     if (entry->kind == JOURNAL_LEADER_ELECTED && found->missed.id != 0 &&
         (entry->since_ms == 0 || is_outage(entry))) {
         return &outage;
+    }
+    if (entry->kind == JOURNAL_PRIMARY_OMITTED) {
+        return &omitted;
     }
     if (found->findings.flaps >= FLAPS_MIN &&
         slice_equal(entry->text[JOURNAL_STATUS], SLICE_LITERAL("critical"))) {
@@ -314,6 +321,8 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
         put_silence(out, found);
     } else if (verdict == &outage) {
         put_line(out, found, &found->missed, summaries[JOURNAL_LEADER_MISSED]);
+    } else if (entry->kind >= JOURNAL_PRIMARY_OMITTED && entry->kind <= JOURNAL_PRIMARY_KEPT) {
+        return; /* Check and Status hold the instance and its member here, not a health check. */
     } else if (entry->text[JOURNAL_STATUS].size > 0 && entry->text[JOURNAL_CHECK].size > 0) {
         put_line(out, found, entry,
                  "Check {Check} was reported as {Status}[ through agent {Agent}][: {Detail}]");

@@ -11,6 +11,7 @@
 #include "server/base/wall.h"
 #include "server/net/port.h"
 
+enum { SERVER_SURVEY_MS = 2000 }; /* pause between two surveys of the Patroni clusters */
 enum { SERVER_LEADERLESS_LOG_FIRST_MS = 5000, SERVER_LEADERLESS_LOG_MS = 30 * 1000 };
 
 static void server_on_member(void *context)
@@ -180,6 +181,7 @@ static void server_stop(void *context)
     server_acl_stop(&server->acl);
     server_ties_stop(&server->ties);
     daemon_stop_agent(daemon);
+    patroni_survey_deinit(&server->survey);
     reconcile_stop(&server->reconcile);
     server_dns_stop(&server->dns);
     if (server->replica != NULL) {
@@ -282,6 +284,49 @@ static void server_log_leaderless(const struct server *server)
     buffer_deinit(&missing);
 }
 
+/* Advances the survey of the Patroni clusters by one step, and publishes its result. Only the
+ * leader does this, because a server that is cut off would raise alerts from old data. */
+static void server_survey(struct server *server, uint64_t elapsed_ms)
+{
+    static const struct caller anyone = {.unrestricted = true};
+    struct metrics *metrics = server->daemon.metrics;
+    struct patroni_survey *survey = &server->survey;
+    struct store_txn txn;
+    bool done = false;
+    int rc = STORE_ENOTFOUND;
+
+    server->survey_age_ms += elapsed_ms;
+    if (replica_is_leader(server->replica)) {
+        if (server->survey_age_ms < SERVER_SURVEY_MS) {
+            return;
+        }
+        survey->caller = &anyone;
+        survey->key_access = ACCESS_READ;
+        survey->only_passing = server->daemon.config->dns.only_passing;
+        if ((rc = store_read_begin(server->store, &txn)) == STORE_OK) {
+            rc = patroni_survey_step(survey, &txn, NULL, &done);
+            store_read_end(&txn);
+        }
+    }
+    if (rc != STORE_OK) {
+        metrics_gauge_end(metrics, METRIC_PATRONI_CLUSTERS);
+        metrics_gauge_end(metrics, METRIC_PATRONI_NO_PRIMARY);
+        metrics_gauge_end(metrics, METRIC_PATRONI_NAME_MISMATCH);
+        patroni_survey_deinit(survey);
+    } else if (done) {
+        const unsigned *counts = survey->counts;
+        const unsigned mismatches =
+            counts[PATRONI_WRONG_NAME] + counts[PATRONI_NOT_IN_DNS] + counts[PATRONI_STALE_CLAIM];
+
+        metrics_gauge(metrics, METRIC_PATRONI_CLUSTERS,
+                      counts[PATRONI_OK] + counts[PATRONI_NO_PRIMARY] + mismatches);
+        metrics_gauge(metrics, METRIC_PATRONI_NO_PRIMARY, counts[PATRONI_NO_PRIMARY]);
+        metrics_gauge(metrics, METRIC_PATRONI_NAME_MISMATCH, mismatches);
+        patroni_survey_deinit(survey);
+        server->survey_age_ms = 0;
+    }
+}
+
 static void server_tick(void *context, uint64_t elapsed_ms)
 {
     struct server *server = context;
@@ -289,6 +334,7 @@ static void server_tick(void *context, uint64_t elapsed_ms)
 
     server_acl_turn(&server->acl);
     server_ties_turn(&server->ties);
+    server_survey(server, elapsed_ms);
     replica_freshness(server->replica, &freshness);
     if (freshness.known_leader) {
         server->was_led = true;

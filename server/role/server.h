@@ -9,6 +9,7 @@
 #include "kv/watch.h"
 #include "server/base/version.h"
 #include "server/daemon/daemon.h"
+#include "server/explain/survey.h"
 #include "server/reconcile/reconcile.h"
 #include "server/replica/replica.h"
 #include "server/role/server_acl.h"
@@ -31,6 +32,8 @@ struct server {
     uint64_t leaderless_ms;     /* how long this server has been without a leader */
     uint64_t leaderless_log_ms; /* determines the value of leaderless_ms at the next log message */
     bool leads;                 /* this server was the leader after the last leadership change */
+    struct patroni_survey survey; /* computes the patroni.* metrics */
+    uint64_t survey_age_ms;       /* time since the last survey ended */
     struct rpc rpc;
     bool was_led; /* this server has known a leader at some time since startup */
     struct {

@@ -127,7 +127,7 @@ export function lock(view) {
   view.root.append(h('div.tools', rangeChoice(view, range)));
   view.live([`operator/explain/key/${escapePath(key)}?since=${range}`, HELD[0]], (answer, held) => {
     const { Spans = [], Events = [] } = answer ?? {};
-    const marks = Events.filter(event => !['lock-acquired', 'lock-refused'].includes(event.Entry.Kind)).map(event => ({ ...event.Entry, Summary: event.Summary }));
+    const marks = Events.filter(event => !/^(lock-acquired|lock-refused|primary-)/.test(event.Entry.Kind)).map(event => ({ ...event.Entry, Summary: event.Summary }));
     const seconds = span => span.Current && span.From ? Math.max(0, now() - Date.parse(span.From)) / 1000 : span.Seconds;
     return answer && [
       h('section.lock', h('div', heldBy(Spans.at(-1)), band(key, Spans, marks, startOf(range, Events.map(event => event.Time)), range)), members(key, held ?? [])),

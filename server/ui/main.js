@@ -3,20 +3,25 @@
 import { checkTable, node, nodes, service, services } from './catalog.js';
 import { key, keys, session, sessions } from './keys.js';
 import { lock, locks } from './locks.js';
+import { CLUSTERS, clusterCards, problemOf } from './patroni.js';
 import { View, card, clock, count, h, href, link, settings, state, table } from './parts.js';
 
+const CLUSTER_PROBLEMS = 10; // Patroni clusters that the summary names
 const SLOW_SYNC_US = 50000;
 const BEHIND_ENTRIES = 100000; // A smaller lag may only mean that a server's status report is slightly old.
 
 const size = bytes => bytes >= 2 ** 30 ? `${(bytes / 2 ** 30).toFixed(1)} GiB` : `${(bytes / 2 ** 20).toFixed(1)} MiB`;
 
 /** Yields [severity, description, advice] for each problem that the cluster has now. */
-function* problems(servers, failing) {
+function* problems(servers, failing, clusters) {
   const heard = servers.filter(server => server.Heard);
   const newest = Math.max(...heard.map(server => server.AppliedIndex));
   if (servers.length && !servers.some(server => server.Leader)) {
     yield ['critical', 'The cluster has no leader.', 'All writes fail, and Patroni will demote its primaries. Make sure that more than half of the servers are running and can reach each other.'];
   }
+  const troubled = clusters.map(problemOf).filter(Boolean).sort(([a], [b]) => a.localeCompare(b)); // Critical problems come first.
+  yield* troubled.slice(0, CLUSTER_PROBLEMS);
+  if (troubled.length > CLUSTER_PROBLEMS) yield [troubled[CLUSTER_PROBLEMS][0], `${count(troubled.length, 'Patroni cluster')} have problems in total.`, 'They are listed first below.'];
   for (const { Name, ...server } of servers) {
     if (!server.Heard) yield ['critical', `${Name} is not responding.`, 'Start the server or fix its network. If it is permanently lost, remove it with proconsul force-leave.'];
     else if (server.DiskStalled) yield ['critical', `Disk writes on ${Name} are stalled.`, 'Check the kernel log on that server.'];
@@ -29,8 +34,8 @@ function* problems(servers, failing) {
 }
 
 function overview(view) {
-  view.live(['operator/vitals', 'health/state/critical', 'operator/journal?kind=lock-lost&since=24h'], (servers, failing, lost) => {
-    const wrong = [...problems(servers ?? [], failing ?? [])];
+  view.live(['operator/vitals', 'health/state/critical', 'operator/journal?kind=lock-lost&since=24h', CLUSTERS], (servers, failing, lost, clusters) => {
+    const wrong = [...problems(servers ?? [], failing ?? [], clusters ?? [])];
     const voters = (servers ?? []).filter(server => server.Voter);
     const spare = voters.filter(server => server.Heard).length - Math.floor(voters.length / 2) - 1;
     return [
@@ -38,6 +43,7 @@ function overview(view) {
         !voters.length ? h('p', servers ? 'No cluster has formed yet. Start the number of servers set in bootstrap_expect.' : 'This token does not have permission to view the servers.')
           : !wrong.length && h('p', h('strong.passing', 'The cluster is healthy.')),
         spare >= 0 && h('p', spare ? `The cluster can lose ${count(spare, 'server')} and keep quorum.` : 'The cluster will lose quorum if a voting server fails.')),
+      clusterCards(view, clusters ?? []),
       card('Servers', table(['Server', 'Role', 'Address', 'Version', 'Applied index', 'Sync time', 'Data size', 'Disk free'],
         (servers ?? []).sort((a, b) => a.Name.localeCompare(b.Name)).map(server => [
           link('nodes', server.Name),

@@ -1,9 +1,12 @@
-/* Implements endpoints that Consul does not have: the journal, explanations based on it, and the
- * servers' vitals. See docs/reference/journal.md. */
+/* Implements endpoints that Consul does not have: the journal, explanations based on it, the
+ * status of Patroni clusters, and the servers' vitals. See docs/reference/journal.md. */
+
+#include <stdlib.h>
 
 #include "server/base/duration.h"
 #include "server/base/wall.h"
 #include "server/explain/explain.h"
+#include "server/explain/survey.h"
 #include "server/v1/listing.h"
 #include "server/v1/v1.h"
 
@@ -252,6 +255,36 @@ static void journal_vitals(struct http_request *request)
     buffer_deinit(&out);
 }
 
+static void patroni_free(void *survey)
+{
+    patroni_survey_deinit(survey);
+    free(survey);
+}
+
+static int patroni_piece(struct http_request *request, struct store_txn *txn,
+                         struct http_piece *piece)
+{
+    struct patroni_survey *survey = piece->state;
+
+    if (survey == NULL) {
+        if ((survey = calloc(1, sizeof(*survey))) == NULL) {
+            return STORE_ENOMEM;
+        }
+        survey->caller = &request->caller;
+        survey->key_access = listing_access(request);
+        survey->only_passing = v1_of(request)->config->dns.only_passing;
+        piece->state = survey;
+        piece->on_free = patroni_free;
+    }
+    return patroni_survey_step(survey, txn, piece->out, &piece->done);
+}
+
+static void journal_patroni(struct http_request *request)
+{
+    http_read_start(request, &(struct http_read_spec){.flags = HTTP_READ_LEADER_HEADERS,
+                                                      .piece = patroni_piece});
+}
+
 static int locks_item(const struct http_request *request, struct store_txn *txn, struct slice key,
                       struct slice value, struct buffer *item, uint64_t *index)
 {
@@ -298,6 +331,7 @@ const struct http_route v1_routes_journal[] = {
     {"/v1/operator/explain/node/", GET, RESOURCE_NODE, .handler = journal_explain},
     {"/v1/operator/explain/service/", GET, RESOURCE_SERVICE, .handler = journal_explain},
     {"/v1/operator/vitals", GET, RESOURCE_OPERATOR, .handler = journal_vitals},
+    {"/v1/operator/patroni", GET, RESOURCE_KEY, HTTP_JUDGE_NAMES, .handler = journal_patroni},
     {"/v1/internal/ui/locks", GET, RESOURCE_KEY, HTTP_JUDGE_NAMES, .handler = journal_locks},
     {"/v1/internal/ui/writable/", GET, RESOURCE_KEY, .handler = journal_writable},
     {.path = NULL},

@@ -11,6 +11,7 @@
     FILE(main, js, "javascript")                                                                   \
     FILE(parts, js, "javascript")                                                                  \
     FILE(locks, js, "javascript")                                                                  \
+    FILE(patroni, js, "javascript")                                                                \
     FILE(catalog, js, "javascript")                                                                \
     FILE(keys, js, "javascript")
 

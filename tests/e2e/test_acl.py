@@ -81,7 +81,7 @@ def one():
 
 OPEN = r"/v1/(status/.*|(catalog|coordinate)/datacenters|acl/replication)"
 # These endpoints filter their results by the caller's permissions instead of denying the request.
-FILTERED = (r"GET /v1/(catalog/(?!gateway).*|health/.*|session/.*|coordinate/nodes|event/list|operator/journal|internal/ui/locks|agent/(members|services|checks)|query)"
+FILTERED = (r"GET /v1/(catalog/(?!gateway).*|health/.*|session/.*|coordinate/nodes|event/list|operator/(journal|patroni)|internal/ui/locks|agent/(members|services|checks)|query)"
             r"|\w+ /v1/query/|POST /v1/internal/acl/authorize")
 # These endpoints exist only on the server port, where test_tls.py and test_rpc.py test them.
 FOR_AGENTS = r"/v1/internal/(node/|service/|ties/|addresses|catalog|note|restarted|rights|dump/.*|nothing|acl/(policies|roles)/)"

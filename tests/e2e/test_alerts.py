@@ -8,6 +8,7 @@ import urllib.parse
 import urllib.request
 
 from cluster import ROOT, blocks, wait_for
+from patroni_records import Member
 from test_disk import SmallDisk, build_shim, shimmed  # noqa: F401, a fixture
 from test_tls import Authority
 
@@ -50,11 +51,20 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
 
     with SmallDisk(one, ".", 900) as disk, cluster, prometheus(cluster, tmp_path) as ask:
         one.store("a", "b")
+        old, new = Member(one, "pg", 1, "primary"), Member(one, "pg", 2)
+        old.lead()
         for panel in json.loads((DOCS / "dashboard.json").read_text())["panels"]:
             wait_for(panel["title"], lambda: ask(panel["targets"][0]["expr"].replace("$__rate_interval", "1m")), 60)
         wait_for("several scrapes", lambda: ask("count_over_time(up[1m]) > 3"), 60)
+        wait_for("the Patroni cluster", lambda: ask("consul_patroni_clusters == 1"), 60)
         wait_for("no firing alerts", lambda: not firing(), 120)
 
+        old.expire()
+        fire("PatroniNoPrimary")
+        new.lead()
+        new.register("primary")
+        fire("PatroniNameMismatch")
+        old.register("replica")
         two.disk("slow")
         fire("SlowDisk", lambda: one.put("a", "b"))
         two.disk(None)
@@ -79,4 +89,5 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(shim, tmp_pa
 
         two.start()
         three.start()
-        wait_for("the alerts to clear", lambda: not firing() & {"Down", "NoServerToSpare", "ServerUnhealthy", "MemberFailed", "StaleDNS", "DiskFilling"}, 120)
+        wait_for("the alerts to clear", lambda: not firing() & {"Down", "NoServerToSpare", "ServerUnhealthy", "MemberFailed", "StaleDNS", "DiskFilling",
+                                                      "PatroniNoPrimary", "PatroniNameMismatch"}, 120)

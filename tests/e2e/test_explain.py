@@ -127,6 +127,7 @@ def test_a_switchover_and_a_killed_primary_as_the_page_shows_them(site):
         page.picture("service")
         page.click("Overview")
         page.sees(first.key)
+        page.sees("pg1 at 10.213.77.11 port 5432", "dd")
         page.picture("now")
         page.click("Locks")
         page.sees("pg-ha-cluster-pg2", ".band span")

@@ -1,0 +1,47 @@
+#ifndef SERVER_EXPLAIN_SURVEY_H
+#define SERVER_EXPLAIN_SURVEY_H
+
+/* Surveys the Patroni clusters in the store, and compares the holder of each leader lock with the
+ * instances that DNS names as primary. The web UI and the patroni.* metrics show the result
+ * (docs/reference/patroni-status.md). It has no influence on any lookup. */
+
+#include "kv/acl/caller.h"
+
+enum {
+    /* Patroni clusters that the web UI and the metrics report on; further ones are ignored */
+    PATRONI_CLUSTERS_MAX = 4096,
+};
+
+enum patroni_status {
+    PATRONI_OK,
+    PATRONI_NO_PRIMARY,  /* Nobody holds the leader lock. */
+    PATRONI_WRONG_NAME,  /* DNS names a member that does not hold the lock. */
+    PATRONI_NOT_IN_DNS,  /* DNS does not name the holder. */
+    PATRONI_STALE_CLAIM, /* Another member would be named too, if it were not omitted. */
+    PATRONI_HIDDEN,      /* The caller may not read all of the cluster's instances. */
+    PATRONI_STATUSES
+};
+
+/* A survey in progress. Set the public fields and zero the rest. */
+struct patroni_survey {
+    const struct caller *caller;       /* Borrowed. What this caller may not read is omitted. */
+    enum caller_access key_access;     /* the access that the caller needs to see a key */
+    bool only_passing;                 /* dns_config.only_passing */
+    unsigned counts[PATRONI_STATUSES]; /* the result: the number of clusters with each status */
+    /* The remaining fields are private. */
+    struct json_t *keys; /* an object whose member names are the leader keys found so far */
+    void *next;          /* the iterator of `keys` at the next cluster to report */
+    struct buffer from;  /* the key in STORE_SESSION_KEY at which the search continues */
+    struct buffer report;
+    bool searched;
+};
+
+/* Does a few milliseconds of work at most. Call it until it sets `*done`; each call may use another
+ * transaction. The last call appends a JSON array of the clusters to `out`. If only the counts are
+ * needed, pass NULL for `out` in every call. Returns 0 or a store error. */
+int patroni_survey_step(struct patroni_survey *survey, struct store_txn *txn, struct buffer *out,
+                        bool *done);
+/* Frees the survey's memory and zeroes it. */
+void patroni_survey_deinit(struct patroni_survey *survey);
+
+#endif

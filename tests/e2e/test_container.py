@@ -7,6 +7,7 @@ import contextlib
 import json
 import os
 import pathlib
+import resource
 import shutil
 import signal
 import subprocess
@@ -77,7 +78,10 @@ def build_image(tmp_path_factory):
         buildah("commit", "--quiet", base, "base")
         # Run the documented build command, but with buildah and the local base image.
         _, build, *arguments = blocks("how-to/container.md")["build"].split()
-        print(buildah(build, "--pull-never", "--build-arg", "BASE=localhost/base",
+        # Newer versions of buildah try to raise these limits, which fails without CAP_SYS_RESOURCE.
+        limits = ["--ulimit={0}={1}:{1}".format(name, resource.getrlimit(limit)[1])
+                  for name, limit in (("nofile", resource.RLIMIT_NOFILE), ("nproc", resource.RLIMIT_NPROC))]
+        print(buildah(build, *limits, "--pull-never", "--build-arg", "BASE=localhost/base",
                       "--build-arg", "BUILD_TYPE=" + os.environ.get("IMAGE_BUILD_TYPE", "None"), *arguments))
         root = buildah("mount", buildah("from", "--pull-never", "proconsul"))
         before = file_states(base_root)

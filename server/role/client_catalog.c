@@ -27,6 +27,8 @@ enum {
     /* The watch pauses after this many responses in quick succession that show no change. */
     CLIENT_WATCH_TRIES = 4,
     CLIENT_WATCH_SHARE = 10, /* That pause grows by this multiple of the response time. */
+    /* Maximum number of consecutive comparisons after writes that left no trace in the watch. */
+    CLIENT_WATCH_RECHECKS = 2,
 };
 
 /* A read of one node's catalog records. */
@@ -214,6 +216,8 @@ static void client_on_watched(void *context, const struct upstream_answer *answe
         hash != catalog->watched_hash ||
         (catalog->denied && catalog->watched_index != 0 && answer->index != catalog->watched_index);
 
+    catalog->rechecks = changed && hash == catalog->last_hash ? catalog->rechecks + 1 : 0;
+    catalog->last_hash = hash;
     catalog->watched_hash = hash;
     catalog->watched_index = answer->index;
     if (changed) {
@@ -311,8 +315,12 @@ static void client_on_written(void *context, const struct upstream_answer *answe
 
     catalog->denied = answer->status == 403;
     if (answer->status == 200) {
-        /* If someone undoes this write before the watch sees it, the records look unchanged. */
-        catalog->watched_hash = 0;
+        /* If someone undoes this write before the watch sees it, the records look unchanged.
+         * They also do if the agent's token cannot read them. Every comparison then writes them
+         * again, so the number of such rounds must be limited. */
+        if (catalog->rechecks < CLIENT_WATCH_RECHECKS) {
+            catalog->watched_hash = 0;
+        }
         client_write_end(write, 0, &result);
     } else if (answer->status == CLIENT_HTTP_REFUSED || answer->status == 403) {
         result.status = answer->status == 403 ? COMMAND_DENIED : COMMAND_REFUSED;

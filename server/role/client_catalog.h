@@ -30,6 +30,8 @@ struct client_catalog {
     const char *watched;     /* name of the watched node */
     uint64_t watched_index;  /* index for the next query; 0 makes it return immediately */
     uint64_t watched_hash;   /* hash of the last response, or 0 if it may be out of date */
+    uint64_t last_hash;      /* hash of the last response, even if it is out of date */
+    unsigned rechecks;       /* consecutive comparisons for which the watch showed no change */
     uint64_t watched_server; /* hash of the name of the server that has the query, or 0 */
     unsigned unchanged;      /* consecutive early responses that showed no change */
     bool denied;             /* ACLs denied the last write. */

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import subprocess
+import time
 
 import dns.message
 import dns.query
@@ -202,6 +203,18 @@ def test_each_agent_has_its_own_default_token_and_keeps_it(one):
     agent.start()
     wait_for("the kept token", lambda: status(agent, "/v1/kv/a", "") == 404, 60)
     assert os.stat(os.path.join(agent.data_dir, "acl-tokens.json")).st_mode & 0o777 == 0o600
+
+
+def test_an_agent_that_cannot_read_its_services_does_not_keep_writing_them(one):
+    """Each write caused a comparison, which missed the service and wrote it again, twice a second."""
+    agent = start_agent(one.cluster, {"agent": grant(one, 'node_prefix "" { policy = "write" }')})
+    put(agent, "/v1/agent/service/register", {"Name": "web"})
+
+    def rests():
+        before = agent.log().count("Synced service")
+        time.sleep(1.5)  # Nothing must happen, so wait for three rounds.
+        return 0 < before == agent.log().count("Synced service")
+    wait_for("the writes to end", rests, 20)
 
 
 def test_the_dns_of_an_agent_follows_its_rights(one):

@@ -22,6 +22,7 @@
 #include "server/base/wall.h"
 #include "server/snapshot/sha256.h"
 #include "server/snapshot/snapshot_internal.h"
+#include "server/state/journal.h"
 
 enum {
     TAR_BLOCK_BYTES = 512,
@@ -429,6 +430,8 @@ struct archive {
     struct snapshot_reader reader;
     bool reader_open;
     struct restore_sum sum;
+    struct restore_sum sum_without_ties; /* see archive_omit_ties */
+    bool omits_ties;
     /* The next fields replace `reader` when state.bin is in Consul's format. */
     struct archive_import *import;
     char *mapped;          /* state.bin mapped into memory; NULL if it is in Proconsul's format */
@@ -778,6 +781,16 @@ static int archive_open_state(struct archive *archive)
     return SNAPSHOT_OK;
 }
 
+/* Returns whether the record is a tie, or a journal entry about one. */
+static bool archive_is_of_ties(enum store_table table, struct slice value)
+{
+    struct journal_entry entry;
+
+    return table == STORE_PRIMARY ||
+           (table == STORE_JOURNAL && journal_decode(value, &entry) &&
+            entry.kind >= JOURNAL_PRIMARY_OMITTED && entry.kind <= JOURNAL_PRIMARY_KEPT);
+}
+
 /* Reads every record of state.bin, checks it, and adds it to archive->sum. */
 static int archive_check_state(struct archive *archive)
 {
@@ -796,6 +809,9 @@ static int archive_check_state(struct archive *archive)
                               (int)table);
         }
         restore_sum_add(&archive->sum, table, key, value);
+        if (!archive_is_of_ties(table, value)) {
+            restore_sum_add(&archive->sum_without_ties, table, key, value);
+        }
     }
     if (rc == SNAPSHOT_ENOTFOUND && archive->reader_open) {
         snapshot_reader_rewind(&archive->reader);
@@ -852,6 +868,12 @@ int archive_open(int from, const char *folder, uint64_t state_bytes_max,
     return SNAPSHOT_OK;
 }
 
+void archive_omit_ties(struct archive *archive)
+{
+    archive->omits_ties = true;
+    archive->sum = archive->sum_without_ties;
+}
+
 const struct restore_sum *archive_sum(const struct archive *archive)
 {
     return &archive->sum;
@@ -876,7 +898,7 @@ int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max, 
 
     while (out->size - before < bytes_max &&
            (rc = archive_record(archive, &table, &key, &value, err)) == SNAPSHOT_OK) {
-        if (restore_takes(table)) {
+        if (restore_takes(table) && !(archive->omits_ties && archive_is_of_ties(table, value))) {
             restore_record_put(out, table, key, value);
         }
     }

@@ -75,6 +75,10 @@ struct archive;
 int archive_open(int from, const char *folder, uint64_t state_bytes_max,
                  struct archive_import *import /* NULL: reject Consul's format */,
                  struct archive **out, struct errmsg *err);
+/* Makes archive_sum and archive_next leave out the ties of kv/catalog/primary.h and the journal
+ * entries about them, which a server of version 0.3.0 cannot apply. Call it before the first
+ * archive_next. Cannot fail. */
+void archive_omit_ties(struct archive *archive);
 /* Returns the number of records to restore and their combined checksum. The result is valid until
  * archive_free. */
 const struct restore_sum *archive_sum(const struct archive *archive);

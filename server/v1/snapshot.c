@@ -15,6 +15,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "kv/catalog/primary.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/config/config.h"
@@ -359,6 +360,20 @@ static bool restore_fits(const struct snapshot_request *snapshot)
     return usage.used_bytes + bytes <= usage.limit_bytes && bytes <= usage.disk_free_bytes;
 }
 
+/* Returns whether the primary's name follows the lock. Until it does, the cluster may include a
+ * server of version 0.3.0, which would stop at a command that contains ties. */
+static bool restore_may_send_ties(const struct snapshot_request *snapshot)
+{
+    struct store_txn txn;
+    bool on = false;
+
+    if (store_read_begin(snapshot->v1->store, &txn) == STORE_OK) {
+        (void)primary_is_on(&txn, &on); /* An error leaves `on` false. */
+        store_read_end(&txn);
+    }
+    return on;
+}
+
 static void snapshot_work_done(uv_work_t *work, int status)
 {
     struct snapshot_request *snapshot = work->data;
@@ -392,6 +407,9 @@ static void snapshot_work_done(uv_work_t *work, int status)
                              "not enough space to store the snapshot's state alongside the current "
                              "state. Free disk space or raise limits.state_max_size");
     } else {
+        if (!restore_may_send_ties(snapshot)) {
+            archive_omit_ties(snapshot->archive);
+        }
         log_write(LOG_INFO, SNAPSHOT_HTTP_LOG, "restoring a snapshot: index=%llu records=%llu",
                   (unsigned long long)archive_meta(snapshot->archive)->index,
                   (unsigned long long)archive_sum(snapshot->archive)->records);

@@ -113,6 +113,34 @@ def test_the_name_follows_the_lock_once_the_last_server_is_upgraded(former):
             wait_for("the holder alone", lambda: named(where) == ["10.0.0.2"], 60)
 
 
+def test_a_backup_with_ties_can_be_restored_beside_an_older_server(former):
+    """The older server stopped, because it could not decode the ties or the journal entries about them."""
+    with Cluster(1) as cluster:
+        server = cluster.servers[0]
+        for name in "ab":
+            meta = {"patroni-leader-key": "service/pg/leader", "patroni-member": name}
+            service = {"Node": name, "Address": "10.0.0.1", "Service": {"Service": "pg", "Meta": meta}}
+            wait_for("a registration", lambda: server.request("PUT", "/v1/catalog/register", json.dumps(service))[0] == 200, 60)
+        session = json.loads(server.request("PUT", "/v1/session/create", '{"Name": "pg-b", "Node": "b", "Checks": []}')[2])["ID"]
+        assert server.put("service/pg/leader", "b", "?acquire=" + session)
+        wait_for("an omitted instance", lambda: b"primary-omitted" in server.request("GET", "/v1/operator/journal")[2], 60)
+        snapshot = server.request("GET", "/v1/snapshot")[2]
+    with Cluster(3, {"performance": {"raft_multiplier": 3}}, binary=former) as cluster:
+        cluster.wait_members()
+        cluster.binary = BINARY
+        upgraded = cluster.servers[:2]
+        for server in upgraded:
+            server.stop()
+            server.start()
+            server.store("through", server.name)
+        last = cluster.servers[2]
+        wait_for("a leader of this version", lambda: cluster.wait_leader() is not last or last.request("POST", "/v1/operator/raft/transfer-leader") is None, 60)
+        wait_for("a restore", lambda: upgraded[0].request("PUT", "/v1/snapshot", snapshot)[0] == 200, 60)
+        for server in cluster.servers:
+            wait_for("the restored lock", lambda: not server.alive() or server.request("GET", "/v1/kv/service/pg/leader?stale")[0] == 200, 60)
+            assert server.alive()
+
+
 def test_a_folder_of_a_later_version_is_refused_and_left_as_it_is():
     with Cluster(1) as cluster:
         server = cluster.servers[0]

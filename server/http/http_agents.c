@@ -24,6 +24,8 @@ enum {
     AGENTS_TICK_MS = 1000,
     /* Seconds without a leader before agents are sent away. An election takes less. */
     AGENTS_LEADERLESS_S = 3,
+    /* Time for which a write to a follower's log may hang before agents are sent away. */
+    AGENTS_DISK_WAIT_MS = 3000,
 };
 
 struct http_agent {
@@ -289,7 +291,11 @@ static void agents_dismiss(struct http_server *http)
 
 /* Sends the agents away if this server has no leader. It may be cut off from the other servers, and
  * the agents' clients would then wait in vain. This happens once per outage, because an agent that
- * comes back has found no better server. */
+ * comes back has found no better server.
+ *
+ * A follower that cannot write to its disk sends them away for as long as that lasts. It still
+ * hears from the leader, so nothing else would end their blocking queries, which see no more
+ * changes. The leader always remains for them. */
 static void agents_on_timer(uv_timer_t *timer)
 {
     struct http_server *http = timer->data;
@@ -300,6 +306,12 @@ static void agents_on_timer(uv_timer_t *timer)
     if (http->leaderless_s == AGENTS_LEADERLESS_S && !LIST_EMPTY(&http->agents)) {
         log_write(LOG_WARN, LOG_MODULE,
                   "no cluster leader, redirecting client agents to other servers");
+        agents_dismiss(http);
+    } else if (freshness.known_leader && !replica_is_leader(http->options.replica) &&
+               replica_disk_fails(http->options.replica, AGENTS_DISK_WAIT_MS) &&
+               !LIST_EMPTY(&http->agents)) {
+        log_write(LOG_WARN, LOG_MODULE,
+                  "the disk is full or not responding, redirecting client agents to other servers");
         agents_dismiss(http);
     }
 }

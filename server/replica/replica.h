@@ -201,6 +201,9 @@ void replica_freshness(const struct replica *replica, struct replica_freshness *
 /* Returns false while the store is empty because there is no space to rebuild the state. In that
  * case, a record that is missing from the store may still exist in the cluster. */
 bool replica_has_state(const struct replica *replica);
+/* Returns true if the log or the store has no space, or if a write to the log has been waiting for
+ * at least `wait_ms` milliseconds. */
+bool replica_disk_fails(const struct replica *replica, uint64_t wait_ms);
 
 /* --- sessions --- */
 

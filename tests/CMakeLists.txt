@@ -61,6 +61,21 @@ if(SIM_SOURCES)
   add_test(NAME sim_replay COMMAND sh ${CMAKE_CURRENT_SOURCE_DIR}/sim/test_replay.sh $<TARGET_FILE:sim>)
 endif()
 
+# The site simulator runs whole agents. Each WRAP in its sources replaces a function at link time.
+file(GLOB SITE_SOURCES CONFIGURE_DEPENDS sim/site/*.c)
+add_library(site OBJECT ${SITE_SOURCES})
+target_link_libraries(site PUBLIC role)
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${SITE_SOURCES})
+foreach(source IN LISTS SITE_SOURCES)
+  file(STRINGS ${source} wraps REGEX "^WRAP[(]")
+  list(TRANSFORM wraps REPLACE "^WRAP[(][^,]*, ([a-z0-9_]+),.*" "LINKER:--wrap=\\1")
+  target_link_options(site INTERFACE ${wraps})
+endforeach()
+add_executable(site_sim)
+target_link_libraries(site_sim PRIVATE site)
+add_test(NAME sim_site COMMAND site_sim --seeds 24)
+add_test(NAME sim_site_replay COMMAND sh ${CMAKE_CURRENT_SOURCE_DIR}/sim/site/test_replay.sh $<TARGET_FILE:site_sim>)
+
 # gossip_sim tests the gossip protocol by running many members in one process.
 add_executable(gossip_sim gossip/gossip_sim.c)
 target_link_libraries(gossip_sim PRIVATE gossip_core)
@@ -117,6 +132,15 @@ if(MUTANT_FILES)
   # The copies are linked before the libraries, so they replace the original object files.
   set(UNWOVEN ${SIM_SOURCES})
   list(REMOVE_ITEM UNWOVEN ${MUTANT_ORIGINALS})
-  add_executable(sim_mutants EXCLUDE_FROM_ALL ${UNWOVEN} ${MUTANT_COPIES} sim/mutants/mutant.c)
+  foreach(program sim site)
+    execute_process(COMMAND ${Python3_EXECUTABLE} ${MUTANTS_DIR}/weave.py --files ${program} OUTPUT_VARIABLE copies
+                    OUTPUT_STRIP_TRAILING_WHITESPACE)
+    string(REPLACE "\n" ";" copies "${copies}")
+    list(TRANSFORM copies PREPEND ${CMAKE_CURRENT_BINARY_DIR}/woven/)
+    add_executable(${program}_mutants EXCLUDE_FROM_ALL ${copies} sim/mutants/mutant.c)
+  endforeach()
+  target_sources(sim_mutants PRIVATE ${UNWOVEN})
   target_link_libraries(sim_mutants PRIVATE reconcile)
+  target_link_libraries(site_mutants PRIVATE site)
+  add_dependencies(sim_mutants site_mutants) # sim/mutants/run needs both.
 endif()

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Generates copies of the sources that contain every mutant of mutants.toml, selectable at run time.
 
-    weave.py --files           lists the source files that have mutants, one per line
-    weave.py ROOT OUT FILE...  writes a modified copy of each ROOT/FILE to OUT/FILE
+    weave.py --files [sim|site]  lists the source files that have mutants, one per line, for one simulator or both
+    weave.py ROOT OUT FILE...    writes a modified copy of each ROOT/FILE to OUT/FILE
 
 An expression `old` becomes `(MUTANT(name) ? (new) : (old))`, and a statement becomes `if (MUTANT(name)) { new } else { old }`.
 The text to replace must occur exactly once. A change to the source therefore causes an error instead of silently disabling a mutant.
@@ -49,7 +49,10 @@ def woven(path, text, changes):
 def main():
     _, mutants = table.read()
     by_file = table.changes(mutants)
-    if sys.argv[1:] == ["--files"]:
+    if sys.argv[1] == "--files":
+        if sys.argv[2:]:
+            site = sys.argv[2] == "site"
+            by_file = table.changes([mutant for mutant in mutants if mutant["mode"].startswith("site") == site])
         print("\n".join(sorted(by_file)))
         return
     root, out, *paths = sys.argv[1:]

@@ -1,0 +1,596 @@
+/* The checks of the site simulator. They read the leader's store directly, and query the DNS port
+ * of every server and agent. DNS responses depend only on a store and on time, so a node is queried
+ * after every step that commits to its store, and periodically in between. */
+
+#include <arpa/inet.h>
+#include <inttypes.h>
+#include <lmdb.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "dns/dns_wire.h"
+#include "kv/catalog/catalog.h"
+#include "kv/kv.h"
+#include "server/replica/replica.h"
+#include "tests/sim/site/site.h"
+
+#define TICK (50 * MS)
+#define QUERY_INTERVAL (250 * MS)
+#define CONVERGENCE (2 * SECOND)
+/* An agent that could reach a healthy majority for this long counts as in contact with it. This
+ * covers TCP's timeouts and the agent's own. */
+#define CONTACT_TIME_MAX (12 * SECOND)
+
+enum {
+    FOLLOWER_CONTACT_MS = 300, /* A healthy follower has heard from the leader within this time. */
+    START_QUERIES = 20,        /* A starting agent is queried this often, once a millisecond. */
+    /* An answer is a set of hosts, with one bit for each, or one of these values. */
+    ANSWER_ELSEWHERE = 1 << HOSTS_MAX,
+    ANSWER_FAILURE = 2 << HOSTS_MAX,
+    ANSWER_TEXT_BYTES = 64,
+};
+
+enum name { NAME_MASTER, NAME_REPLICA, NAMES };
+
+enum check {
+    CHECK_GUARANTEE,
+    CHECK_DNS,
+    CHECK_START,
+    CHECK_CATALOG,
+    CHECK_RETURN,
+    CHECK_DEAD,
+    CHECK_WRITES,
+    CHECK_BURST,
+    CHECK_EXIT,
+    CHECKS
+};
+
+static struct {
+    const char *name;
+    uint64_t allowed; /* how long a violation may last */
+    uint64_t longest;
+    bool reported;
+} checks[CHECKS] = {
+    [CHECK_GUARANTEE] = {.name = "guarantee", .allowed = SECOND},
+    [CHECK_DNS] = {.name = "dns", .allowed = CONVERGENCE},
+    [CHECK_START] = {.name = "start"},
+    [CHECK_CATALOG] = {.name = "catalog", .allowed = CONVERGENCE},
+    [CHECK_RETURN] = {.name = "return"},
+    [CHECK_DEAD] = {.name = "dead", .allowed = 45 * SECOND},
+    [CHECK_WRITES] = {.name = "writes", .allowed = 5 * SECOND},
+    [CHECK_BURST] = {.name = "burst"},
+    [CHECK_EXIT] = {.name = "exit"},
+};
+
+static const char *const names[NAMES] = {"master." SCOPE, "replica." SCOPE};
+
+/* What the checks know about one node. A time `*_since` is 0 while its condition is false. */
+struct view {
+    int socket;
+    bool committed; /* Its store has changed during this step. */
+    unsigned start_queries;
+    bool started_in_reach; /* All servers have been healthy and reachable since it started. */
+    unsigned reachable;    /* the healthy servers that it can reach */
+    uint64_t reachable_since, contact_since;
+    uint64_t cut_off_since; /* It runs, but cannot reach the server port of any server. */
+    unsigned answers[NAMES];
+    uint64_t wrong_since[NAMES];
+    /* the leader's catalog */
+    enum health serf, health;
+    enum role role;
+    uint64_t role_wrong_since, health_wrong_since, dead_since;
+};
+
+static struct view views[HOSTS_MAX];
+static struct node *leader;
+static unsigned healthy; /* the set of servers that form a healthy majority with `leader` */
+static unsigned catalog_answers[NAMES];
+static uint64_t catalog_answered_at[NAMES]; /* when the leader's answer last changed */
+static const struct node *holder;
+static uint64_t holder_since, writes_failing_since;
+
+static struct view *view_of(const struct node *node)
+{
+    return &views[node->host->index];
+}
+
+static unsigned bit_of(const struct node *node)
+{
+    return 1U << node->host->index;
+}
+
+/* Maintains `*since`, and returns for how long `condition` has been true, counting from 1. */
+static uint64_t lasting(bool condition, uint64_t *since)
+{
+    *since = !condition ? 0 : *since != 0 ? *since : now;
+    return condition ? now - *since + 1 : 0;
+}
+
+/* Returns true if a violation that has lasted for `duration` must be reported. */
+static bool exceeds(enum check check, uint64_t duration)
+{
+    if (duration > checks[check].longest) {
+        checks[check].longest = duration;
+    }
+    if (duration <= checks[check].allowed || checks[check].reported ||
+        (site.only_check != NULL && strcmp(site.only_check, checks[check].name) != 0)) {
+        return false;
+    }
+    checks[check].reported = true;
+    return true;
+}
+
+bool check_exists(const char *name)
+{
+    for (size_t i = 0; i < CHECKS; i++) {
+        if (strcmp(checks[i].name, name) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+void check_print_survey(void)
+{
+    (void)fprintf(stderr, "longest violations in ms:");
+    for (size_t i = 0; i < CHECKS; i++) {
+        if (checks[i].allowed > 0) {
+            (void)fprintf(stderr, " %s=%" PRIu64, checks[i].name, checks[i].longest / MS);
+        }
+    }
+    (void)fprintf(stderr, "\n");
+}
+
+/* --- who is in contact with a healthy majority --- */
+
+static bool server_works(const struct node *node)
+{
+    return node_runs(node) && node->wanted && node->replica != NULL && !node->host->disk_full &&
+           !node->host->disk_hangs;
+}
+
+static unsigned followers_of(const struct node *candidate)
+{
+    unsigned set = 0;
+
+    for (const struct node *node = site.nodes; node < site.databases; node++) {
+        struct replica_freshness freshness = {0};
+
+        if (server_works(node) && net_passes(node->host, candidate->host, TRAFFIC_SERVER)) {
+            replica_freshness(node->replica, &freshness);
+        }
+        if (freshness.known_leader && freshness.last_contact_ms <= FOLLOWER_CONTACT_MS &&
+            (node == candidate || !replica_is_leader(node->replica))) {
+            set |= bit_of(node);
+        }
+    }
+    return set;
+}
+
+static void find_leader(void)
+{
+    const struct node *before = leader;
+
+    leader = NULL;
+    healthy = 0;
+    for (struct node *node = site.nodes; node < site.databases; node++) {
+        const unsigned set =
+            server_works(node) && replica_is_leader(node->replica) ? followers_of(node) : 0;
+
+        if ((size_t)__builtin_popcount(set) > site.server_count / 2) {
+            leader = node;
+            healthy = set;
+        }
+    }
+    if (leader != before) {
+        trace("the leader of a healthy majority is %s",
+              leader == NULL ? "missing" : leader->host->name);
+    }
+}
+
+struct node *check_leader(void)
+{
+    return leader;
+}
+
+static unsigned servers_in_reach(const struct node *node, enum traffic traffic)
+{
+    unsigned set = 0;
+
+    for (const struct node *server = site.nodes; server < site.databases; server++) {
+        set |= net_passes(node->host, server->host, traffic) ? bit_of(server) : 0;
+    }
+    return set & healthy;
+}
+
+/* A client agent is in contact as soon as all its connections lead to healthy servers and work. */
+static void find_contact(const struct node *node)
+{
+    struct view *view = view_of(node);
+    const bool runs = node_runs(node) && node->wanted;
+    const unsigned reachable = runs ? servers_in_reach(node, TRAFFIC_ALL) : 0;
+    const bool was = view->contact_since != 0;
+    bool contact = (healthy & bit_of(node)) != 0, stalled = false;
+
+    if (!node->server && runs) {
+        const unsigned used = net_servers_of(node->agent, &stalled);
+
+        contact = used != 0 && !stalled && (used & ~servers_in_reach(node, TRAFFIC_SERVER)) == 0;
+    }
+    /* The time starts again with each change, because the agent may have lost its server. */
+    if (reachable != view->reachable) {
+        view->reachable_since = 0;
+    }
+    view->reachable = reachable;
+    contact |= lasting(reachable != 0 && !node->server, &view->reachable_since) > CONTACT_TIME_MAX;
+    if (contact != was) {
+        trace("%s is %s contact", node->host->name, contact ? "in" : "out of");
+    }
+    (void)lasting(contact, &view->contact_since);
+    bool cut_off = runs;
+
+    for (const struct node *server = site.nodes; server < site.databases; server++) {
+        cut_off &= !net_passes(node->host, server->host, TRAFFIC_SERVER);
+    }
+    (void)lasting(cut_off, &view->cut_off_since);
+    view->started_in_reach &= reachable == (1U << site.server_count) - 1;
+}
+
+/* --- the catalog --- */
+
+/* Restored records are visible until the agents have noticed the restore and corrected them. */
+static bool restoring(void)
+{
+    return site.restored_at > now - CONVERGENCE;
+}
+
+static enum health read_health(struct store_txn *txn, const struct node *node, const char *id)
+{
+    struct catalog_check check;
+
+    if (catalog_check_get(txn, slice_from_text(node->host->name), slice_from_text(id), &check) !=
+        0) {
+        return HEALTH_UNKNOWN;
+    }
+    return catalog_check_is_critical(&check) ? HEALTH_CRITICAL : HEALTH_PASSING;
+}
+
+static void read_node(struct store_txn *txn, const struct node *node)
+{
+    struct view *view = view_of(node);
+    const enum health serf_before = view->serf;
+    struct catalog_service service;
+    char id[32];
+
+    view->serf = read_health(txn, node, CATALOG_SERF_CHECK_ID);
+    const bool returns =
+        serf_before == HEALTH_CRITICAL && view->serf == HEALTH_PASSING && !restoring();
+
+    if (returns && view->cut_off_since != 0 && now - view->cut_off_since > CONTACT_TIME_MAX &&
+        exceeds(CHECK_RETURN, 1)) {
+        fail("return: %s is passing again, although its agent cannot have synced",
+             node->host->name);
+    }
+    if (node->patroni == NULL) {
+        return;
+    }
+    (void)snprintf(id, sizeof(id), "service:" SCOPE "/%s", node->host->name);
+    view->health = read_health(txn, node, id);
+    view->role = catalog_service_get(txn, slice_from_text(node->host->name),
+                                     slice_from_text(strchr(id, ':') + 1), &service) != 0
+                     ? ROLE_UNKNOWN
+                 : strings_contain(service.tags, SLICE_LITERAL("master")) ? ROLE_PRIMARY
+                                                                          : ROLE_REPLICA;
+    const struct patroni *patroni = node->patroni;
+
+    if (returns && view->role != ROLE_UNKNOWN && patroni->registered != ROLE_UNKNOWN &&
+        view->role != patroni->registered && now - patroni->registered_at > CONVERGENCE &&
+        exceeds(CHECK_RETURN, 1)) {
+        fail("return: %s is passing again, but the catalog still has its former role",
+             node->host->name);
+    }
+}
+
+static void read_catalog(void)
+{
+    const struct node *found = NULL;
+    struct store_txn txn;
+    struct kv_entry key;
+
+    if (leader == NULL || store_read_begin(replica_store(leader->replica), &txn) != STORE_OK) {
+        return;
+    }
+    const bool held =
+        kv_get(&txn, SLICE_LITERAL(LEADER_KEY), &key) == 0 && !uuid_is_zero(&key.session);
+
+    for (const struct node *node = site.nodes; node < site.nodes + site.node_count; node++) {
+        read_node(&txn, node);
+        if (held && slice_equal(key.value, slice_from_text(node->host->name))) {
+            found = node;
+        }
+    }
+    store_read_end(&txn);
+    if (found != holder) {
+        trace("the lock belongs to %s", found == NULL ? "nobody" : found->host->name);
+        holder = found;
+        holder_since = now;
+    }
+}
+
+static void check_catalog(const struct node *node)
+{
+    struct view *view = view_of(node);
+    const struct patroni *patroni = node->patroni;
+    const bool dead = !node_runs(node) && view->serf == HEALTH_PASSING;
+
+    if (exceeds(CHECK_DEAD, lasting(dead && leader != NULL && !site.partitioned && !restoring(),
+                                    &view->dead_since))) {
+        fail("dead: %s is still passing", node->host->name);
+    }
+    if (patroni == NULL) {
+        return;
+    }
+    const bool known = view->contact_since != 0 && patroni->registered != ROLE_UNKNOWN;
+
+    if (exceeds(CHECK_CATALOG,
+                lasting(known && view->role != patroni->registered, &view->role_wrong_since))) {
+        fail("catalog: %s has other tags than its agent", node->host->name);
+    }
+    if (exceeds(CHECK_CATALOG, lasting(known && patroni->reported != HEALTH_UNKNOWN &&
+                                           view->health != patroni->reported,
+                                       &view->health_wrong_since))) {
+        fail("catalog: the check of %s has another status than on its agent", node->host->name);
+    }
+}
+
+/* --- DNS --- */
+
+static void query(int socket, uint16_t id, const char *name)
+{
+    const struct sockaddr_in address = net_address(NULL, PORT_DNS);
+    uint8_t message[DNS_UDP_BYTES_DEFAULT] = {(uint8_t)(id >> 8), (uint8_t)id, [5] = 1};
+    char text[DNS_LABEL_BYTES_MAX];
+    size_t size = DNS_HEADER_BYTES;
+
+    (void)snprintf(text, sizeof(text), "%s.service.consul", name);
+    size += dns_labels_from_text(slice_from_text(text), message + size, DNS_NAME_BYTES_MAX);
+    message[size + 2] = DNS_A;
+    message[size + 4] = DNS_CLASS_IN;
+    net_send_to(socket, &address, slice_from((const char *)message, size + 5));
+}
+
+/* Takes the next response from `socket`. Returns false if there is none. */
+static bool receive(int socket, uint16_t *id, unsigned *answer)
+{
+    uint8_t message[DNS_UDP_BYTES_DEFAULT];
+    struct sockaddr_in from;
+    const ssize_t size = net_receive_from(socket, message, sizeof(message), &from);
+
+    if (size < 0) {
+        return false;
+    }
+    struct dns_reader reader = dns_reader_from(message, (size_t)size);
+
+    *id = dns_reader_u16(&reader);
+    const unsigned rcode = dns_reader_u32(&reader) >> 16 & 0xf;
+    const unsigned count = dns_reader_u16(&reader);
+
+    (void)dns_reader_u32(&reader); /* the other two counts */
+    dns_reader_skip_name(&reader);
+    (void)dns_reader_u32(&reader); /* type and class */
+    *answer = 0;
+    for (unsigned i = 0; i < count; i++) {
+        dns_reader_skip_name(&reader);
+        (void)dns_reader_bytes(&reader, 10); /* type, class, TTL and size */
+        const uint32_t host =
+            dns_reader_u32(&reader) - ntohl(net_address(hosts, 0).sin_addr.s_addr);
+
+        *answer |= host < HOSTS_MAX ? 1U << host : ANSWER_ELSEWHERE;
+    }
+    if (reader.failed || (rcode != DNS_NOERROR && rcode != DNS_NXDOMAIN)) {
+        *answer = ANSWER_FAILURE;
+    }
+    return true;
+}
+
+static const char *answer_text(unsigned answer, char out[ANSWER_TEXT_BYTES])
+{
+    size_t size = 0;
+
+    for (size_t i = 0; i < site.node_count; i++) {
+        if ((answer >> i & 1) != 0) {
+            size += (size_t)snprintf(out + size, ANSWER_TEXT_BYTES - size, "+%s", hosts[i].name);
+        }
+    }
+    return answer == ANSWER_FAILURE ? "a failure" : size == 0 ? "nobody" : out + 1;
+}
+
+static void query_node(const struct node *node)
+{
+    for (unsigned name = 0; name < NAMES && node_runs(node); name++) {
+        query(view_of(node)->socket, (uint16_t)name, names[name]);
+    }
+}
+
+static void check_answer(const struct node *node, enum name name)
+{
+    struct view *view = view_of(node);
+    const unsigned answer = view->answers[name];
+    char text[ANSWER_TEXT_BYTES], other[ANSWER_TEXT_BYTES];
+
+    if (leader != NULL && view_of(leader)->answers[name] != catalog_answers[name]) {
+        catalog_answers[name] = view_of(leader)->answers[name];
+        catalog_answered_at[name] = now;
+    }
+    const bool wrong = answer != catalog_answers[name];
+
+    if (view->wrong_since[name] < catalog_answered_at[name]) {
+        view->wrong_since[name] = 0;
+    }
+    if (exceeds(CHECK_DNS, lasting(wrong && view->contact_since != 0, &view->wrong_since[name]))) {
+        fail("dns: %s answers %s with %s, and the leader with %s", node->host->name, names[name],
+             answer_text(answer, text), answer_text(catalog_answers[name], other));
+    }
+    if (wrong && answer != ANSWER_FAILURE && !node->server && view->started_in_reach &&
+        catalog_answered_at[name] + CONVERGENCE < node->started_at && exceeds(CHECK_START, 1)) {
+        fail("start: %s answers %s with %s from its saved data, although the servers are reachable",
+             node->host->name, names[name], answer_text(answer, text));
+    }
+    /* A node that has only just regained contact is covered by the check above. */
+    if (name == NAME_MASTER && site.rule && holder != NULL && answer != ANSWER_FAILURE &&
+        (answer & ~bit_of(holder)) != 0 && view->contact_since != 0 &&
+        now - view->contact_since > CONVERGENCE && exceeds(CHECK_GUARANTEE, now - holder_since)) {
+        fail("guarantee: %s names %s as the primary, although %s holds the lock", node->host->name,
+             answer_text(answer, text), holder->host->name);
+    }
+}
+
+void check_burst(const struct node *node, unsigned first)
+{
+    const int socket = net_open(node->agent, SOCK_DGRAM);
+    unsigned answer, answered = 0;
+    uint16_t id;
+    char name[16];
+
+    for (unsigned i = 0; i < BURST_NAMES; i++) {
+        (void)snprintf(name, sizeof(name), "web%u", first + i);
+        query(socket, (uint16_t)i, name);
+    }
+    thread_sleep(CONVERGENCE);
+    while (receive(socket, &id, &answer)) {
+        answered += answer == ANSWER_ELSEWHERE;
+    }
+    net_close(socket);
+    if (exceeds(CHECK_BURST, BURST_NAMES - answered)) {
+        fail("burst: %s has resolved only %u of %d new names", node->host->name, answered,
+             BURST_NAMES);
+    }
+}
+
+const char *check_unsettled(void)
+{
+    const unsigned databases = ((1U << DATABASES) - 1) << site.server_count;
+
+    if (healthy != (1U << site.server_count) - 1) {
+        return "not all servers are healthy";
+    }
+    if (holder == NULL || now < site.paused_until || holder->patroni->role != ROLE_PRIMARY ||
+        holder->patroni->asked_to_yield) {
+        return "there is no primary";
+    }
+    for (const struct view *view = views; view < views + site.node_count; view++) {
+        if (view->serf != HEALTH_PASSING) {
+            return "a node is not passing";
+        }
+        if (view->answers[NAME_MASTER] != bit_of(holder) ||
+            view->answers[NAME_REPLICA] != (databases & ~bit_of(holder))) {
+            return "DNS does not name the primary and both replicas";
+        }
+    }
+    return NULL;
+}
+
+/* --- scheduling --- */
+
+WRAP(int, mdb_txn_commit, (MDB_txn * txn))
+{
+    views[process_current()->host->index].committed = true;
+    return REAL(mdb_txn_commit)(txn);
+}
+
+static void find_contacts(void)
+{
+    find_leader();
+    read_catalog();
+    for (size_t i = 0; i < site.node_count; i++) {
+        find_contact(&site.nodes[i]);
+    }
+}
+
+static void check_tick(void *context)
+{
+    const bool queries = now % QUERY_INTERVAL == 0;
+
+    find_contacts();
+    for (const struct node *node = site.nodes; node < site.nodes + site.node_count; node++) {
+        check_catalog(node);
+        check_answer(node, NAME_MASTER);
+        check_answer(node, NAME_REPLICA);
+        if (queries) {
+            query_node(node);
+        }
+    }
+    if (exceeds(CHECK_WRITES,
+                lasting(site.write_failed && view_of(site.applications)->contact_since != 0,
+                        &writes_failing_since))) {
+        fail("writes: every write through %s fails", site.applications->host->name);
+    }
+    kernel_at(now + TICK, check_tick, context);
+}
+
+static void check_starting(void *context)
+{
+    const struct node *node = context;
+
+    query_node(node);
+    if (++view_of(node)->start_queries < START_QUERIES) {
+        kernel_at(now + MS, check_starting, context);
+    }
+}
+
+void check_started(const struct node *node)
+{
+    struct view *view = view_of(node);
+
+    view->answers[NAME_MASTER] = view->answers[NAME_REPLICA] = ANSWER_FAILURE;
+    view->contact_since = view->reachable_since = 0;
+    view->started_in_reach = true;
+    view->start_queries = 0;
+    find_contacts();
+    kernel_at(now, check_starting, &site.nodes[node->host->index]);
+}
+
+void check_start(void)
+{
+    static struct process clients[HOSTS_MAX];
+
+    for (size_t i = 0; i < site.node_count; i++) {
+        clients[i].host = &hosts[i];
+        views[i].socket = net_open(&clients[i], SOCK_DGRAM);
+    }
+    kernel_at(now, check_tick, NULL);
+}
+
+void check_step(const struct process *process)
+{
+    if (process == NULL || process != site.nodes[process->host->index].agent) {
+        return;
+    }
+    const struct node *node = &site.nodes[process->host->index];
+    struct view *view = view_of(node);
+    char text[ANSWER_TEXT_BYTES];
+    unsigned answer;
+    uint16_t name;
+
+    if (process->dead && node->wanted && !node->host->disk_full && !node->host->disk_hangs &&
+        !node->terminated && exceeds(CHECK_EXIT, 1)) {
+        fail("exit: %s has exited without a reason", node->host->name);
+    }
+    if (view->committed) {
+        view->committed = false;
+        if (node->server) {
+            find_leader();
+            read_catalog();
+        }
+        query_node(node);
+    }
+    while (receive(view->socket, &name, &answer)) {
+        if (view->answers[name] != answer) {
+            trace("%s answers %s with %s", node->host->name, names[name],
+                  answer_text(answer, text));
+            view->answers[name] = answer;
+            find_contacts();
+            check_answer(node, name);
+        }
+    }
+}

@@ -1,0 +1,466 @@
+/* The scenario of a run of the site simulator: it starts the site, and then injects a few faults.
+ * After each one, it repairs everything and waits until the site has settled. */
+
+#include <stdio.h>
+#include <string.h>
+
+#include "tests/sim/site/site.h"
+
+enum {
+    EPISODES = 2,
+    BURSTS_MAX = 4,
+    LARGE_TAG_BYTES = 7000,
+    BULK_WRITES = 16,
+    BULK_BYTES = 8192,
+    TEXT_BYTES = 256
+};
+
+#define SETTLE_TIME_MAX (90 * SECOND)
+#define OPERATOR_TIMEOUT (10 * SECOND)
+#define LONG_OUTAGE (60 * SECOND)
+
+static unsigned faults_running;
+static unsigned web_services; /* how many the bursts have registered */
+
+static uint64_t pick(uint64_t low, uint64_t high)
+{
+    return random_from(&site.random, low, high);
+}
+
+static bool one_in(unsigned count)
+{
+    return pick(1, count) == 1;
+}
+
+/* Short faults end before anyone notices, and long ones outlast Patroni's session. */
+static uint64_t pick_duration(void)
+{
+    return one_in(3) ? pick(100 * MS, 10 * SECOND) : pick(10 * SECOND, 45 * SECOND);
+}
+
+/* Returns a set of nodes that is not empty, with one bit for each. */
+static unsigned pick_nodes(void)
+{
+    const unsigned all = (1U << site.node_count) - 1, servers = (1U << site.server_count) - 1;
+    const unsigned any = (unsigned)pick(1, all);
+
+    if (one_in(4)) {
+        return 1U << pick(0, site.node_count - 1);
+    }
+    return one_in(3) && (any & ~servers) != 0 ? any & ~servers : any;
+}
+
+/* Returns the primary's node, or the first database if there is no primary. */
+static struct node *primary_or_first(void)
+{
+    for (struct node *node = site.databases; node < site.applications; node++) {
+        if (node->patroni->role == ROLE_PRIMARY && !node->host->off) {
+            return node;
+        }
+    }
+    return site.databases;
+}
+
+static void switch_over(void *context)
+{
+    const struct node *node = primary_or_first();
+
+    (void)context;
+    trace("%s is asked to switch over", node->host->name);
+    node->patroni->asked_to_yield = true;
+}
+
+/* Lets a fault last for `duration`. Usually the primary changes meanwhile. */
+static void endure(uint64_t duration)
+{
+    if (!one_in(4)) {
+        kernel_at(now + pick(0, duration), switch_over, NULL);
+    }
+    thread_sleep(duration);
+}
+
+/* Sends a request to the leader, and repeats it until it succeeds. */
+static void operate(const char *method, const char *target, struct slice body,
+                    struct buffer *response)
+{
+    for (const uint64_t end = now + 2 * SETTLE_TIME_MAX; now < end; thread_sleep(200 * MS)) {
+        const struct node *leader = check_leader();
+
+        if (leader != NULL &&
+            http_call(leader->host, method, target, body, OPERATOR_TIMEOUT, response) == 200) {
+            return;
+        }
+    }
+    fail("settle: %s %s keeps failing", method, target);
+}
+
+/* --- faults --- */
+
+static void block(unsigned side, unsigned traffic)
+{
+    for (size_t a = 0; a < site.node_count; a++) {
+        for (size_t b = 0; b < site.node_count; b++) {
+            hosts[a].blocked[b] = (side >> a & 1) != (side >> b & 1) ? traffic : 0;
+        }
+    }
+    site.partitioned = traffic != 0;
+}
+
+static void partition(unsigned side, unsigned traffic, uint64_t duration)
+{
+    for (size_t i = 0; i < site.node_count; i++) {
+        if ((side >> i & 1) != 0) {
+            trace("%s is cut off: %s", hosts[i].name,
+                  traffic == TRAFFIC_ALL      ? "all ports"
+                  : traffic == TRAFFIC_GOSSIP ? "gossip"
+                                              : "server port");
+        }
+    }
+    block(side, traffic);
+    endure(duration);
+    if (traffic == TRAFFIC_ALL && !one_in(3)) {
+        trace("gossip passes again");
+        block(side, TRAFFIC_SERVER);
+        thread_sleep(pick(SECOND, 10 * SECOND));
+    }
+    trace("the partition ends");
+    block(0, 0);
+}
+
+static void fault_partition(void)
+{
+    const unsigned side = pick_nodes();
+    const unsigned traffic = one_in(2) ? TRAFFIC_ALL : one_in(3) ? TRAFFIC_GOSSIP : TRAFFIC_SERVER;
+
+    partition(side, traffic, pick_duration());
+}
+
+static void crash(void *context)
+{
+    const struct node *node = context;
+
+    trace("%s crashes", node->host->name);
+    process_kill(node->agent);
+}
+
+/* Cuts off the primary until it has been replaced, with some client agents or alone. Its agent may
+ * restart meanwhile, with a registration that it has not been able to send. */
+static void fault_rack(void)
+{
+    struct node *node = primary_or_first();
+    const unsigned others = one_in(4) ? 0 : pick_nodes() >> site.server_count << site.server_count;
+    const unsigned traffic = one_in(3) ? TRAFFIC_SERVER : TRAFFIC_ALL;
+
+    if (one_in(3)) {
+        kernel_at(now + pick(20 * SECOND, 24 * SECOND), crash, node);
+    }
+    partition(others | 1U << node->host->index, traffic, pick(25 * SECOND, 45 * SECOND));
+}
+
+static void restart(void *context)
+{
+    node_start(context);
+}
+
+/* The nodes return at different times within `duration`. `lost`, which may be NULL, stays away much
+ * longer. */
+static void outage(unsigned nodes, const struct node *lost, uint64_t duration)
+{
+    const uint64_t how = pick(0, 3);
+
+    for (size_t i = 0; i < site.node_count; i++) {
+        struct node *node = &site.nodes[i];
+
+        if ((nodes >> i & 1) == 0) {
+            continue;
+        }
+        if (how == 0) {
+            node_terminate(node);
+        } else {
+            node_kill(node, how > 1);
+        }
+        kernel_at(now + (node == lost ? duration + LONG_OUTAGE : pick(duration / 2, duration)),
+                  restart, node);
+    }
+    endure(duration);
+    thread_sleep(lost == NULL ? MS : LONG_OUTAGE + MS);
+}
+
+static void fault_restart(void)
+{
+    const unsigned nodes = pick_nodes();
+
+    outage(nodes, NULL, pick_duration());
+}
+
+/* The primary's host fails together with some other nodes, and only they return soon. */
+static void fault_blackout(void)
+{
+    const struct node *lost = primary_or_first();
+    unsigned nodes = (unsigned)pick(0, (1U << site.node_count) - 1);
+
+    /* Often the leader is the only server that still knows about the lost host. */
+    if (!one_in(3) && check_leader() != NULL) {
+        nodes = ((1U << site.server_count) - 1) & ~(1U << check_leader()->host->index);
+    }
+    outage(nodes | 1U << lost->host->index, lost, pick(SECOND, 40 * SECOND));
+}
+
+/* The operator pauses Patroni first, or forgets to. */
+static void restore(const struct buffer *snapshot)
+{
+    trace("a snapshot is being restored");
+    site.paused_until = one_in(2) ? now + pick(10 * SECOND, 20 * SECOND) : 0;
+    site.restored_at = NEVER;
+    operate("PUT", "/v1/snapshot", buffer_slice(snapshot), NULL);
+    site.restored_at = now;
+    trace("the snapshot has been restored");
+}
+
+static void fault_restore(void)
+{
+    struct buffer snapshot = {0};
+
+    operate("GET", "/v1/snapshot", SLICE_EMPTY, &snapshot);
+    switch_over(NULL);
+    thread_sleep(pick_duration());
+    restore(&snapshot);
+    buffer_deinit(&snapshot);
+}
+
+/* Replaces all servers with empty ones, whose indexes start again. Usually a backup is restored. */
+static void fault_rebuild(void)
+{
+    struct buffer snapshot = {0};
+    const bool power = one_in(2);
+
+    operate("GET", "/v1/snapshot", SLICE_EMPTY, &snapshot);
+    endure(pick_duration());
+    for (struct node *node = site.nodes; node < site.databases; node++) {
+        node_kill(node, power);
+        node->generation++;
+    }
+    thread_sleep(pick(100 * MS, 15 * SECOND));
+    trace("the servers are rebuilt");
+    for (struct node *node = site.nodes; node < site.databases; node++) {
+        node_start(node);
+    }
+    if (!one_in(3)) {
+        restore(&snapshot);
+    }
+    buffer_deinit(&snapshot);
+}
+
+/* Uses up the space that the servers have reserved for their logs. */
+static void write_bulk(void *context)
+{
+    static const char value[BULK_BYTES];
+
+    (void)context;
+    for (unsigned i = 0; i < BULK_WRITES && check_leader() != NULL; i++) {
+        (void)http_call(check_leader()->host, "PUT", "/v1/kv/bulk",
+                        slice_from(value, sizeof(value)), OPERATOR_TIMEOUT, NULL);
+    }
+}
+
+/* Affects any set of servers, or more often the one that the first application's agent uses. */
+static void fault_disk(bool hangs)
+{
+    const unsigned any = (unsigned)pick(1, (1U << site.server_count) - 1);
+    bool stalled = false;
+    const unsigned used = net_servers_of(site.applications->agent, &stalled);
+    const unsigned servers = one_in(3) || used == 0 ? any : used;
+
+    for (size_t i = 0; i < site.server_count; i++) {
+        if ((servers >> i & 1) != 0) {
+            trace("the disk of %s %s", hosts[i].name, hangs ? "hangs" : "is full");
+            *(hangs ? &hosts[i].disk_hangs : &hosts[i].disk_full) = true;
+        }
+    }
+    if (!hangs && !one_in(3)) {
+        (void)thread_start(write_bulk, NULL);
+    }
+    endure(pick_duration());
+    trace("the disks are repaired");
+    for (size_t i = 0; i < site.server_count; i++) {
+        *(hangs ? &hosts[i].disk_hangs : &hosts[i].disk_full) = false;
+    }
+}
+
+static void fault_full(void)
+{
+    fault_disk(false);
+}
+
+static void fault_hang(void)
+{
+    fault_disk(true);
+}
+
+static void fault_freeze(void)
+{
+    const struct node *node = primary_or_first();
+    const uint64_t duration = pick_duration();
+
+    trace("Patroni on %s freezes", node->host->name);
+    node->patroni->process->stopped_until = now + duration;
+    node->patroni->reported = HEALTH_UNKNOWN;
+    thread_sleep(duration);
+}
+
+/* Registers new services with a tag of `tag_bytes`, and asks an agent for all of them at once. */
+static void bursts(unsigned count, int tag_bytes)
+{
+    const struct node *node = &site.applications[pick(0, APPLICATIONS - 1)];
+    struct buffer body = {0};
+
+    for (; count > 0; count--) {
+        for (unsigned i = 0; i < BURST_NAMES; i++, web_services++) {
+            buffer_clear(&body);
+            buffer_printf(&body,
+                          "{\"Node\":\"web%u\",\"Address\":\"10.1.0.1\",\"Service\":"
+                          "{\"Service\":\"web%u\",\"Tags\":[\"%0*d\"]}}",
+                          web_services, web_services, tag_bytes, 0);
+            operate("PUT", "/v1/catalog/register", buffer_slice(&body), NULL);
+        }
+        trace("%s is asked for %d new names", node->host->name, BURST_NAMES);
+        check_burst(node, web_services - BURST_NAMES);
+    }
+    buffer_deinit(&body);
+}
+
+/* Several bursts together exceed the number of entries that a mirror can hold. */
+static void fault_burst(void)
+{
+    bursts(one_in(4) ? BURSTS_MAX : 1, 1);
+}
+
+/* Two bursts of large services together exceed the size of a mirror's store. */
+static void fault_overflow(void)
+{
+    bursts(2, LARGE_TAG_BYTES);
+}
+
+/* Two faults can overlap if they are of different kinds, and neither is KIND_ALONE. */
+enum kind { KIND_ALONE, KIND_NETWORK, KIND_PROCESS, KIND_STATE, KIND_DISK, KIND_PATRONI };
+
+struct fault {
+    const char *name;
+    void (*inject)(void);
+    enum kind kind;
+};
+
+static struct fault faults[] = {
+    {"partition", fault_partition, KIND_NETWORK},
+    {"rack", fault_rack, KIND_NETWORK},
+    {"restart", fault_restart, KIND_PROCESS},
+    {"blackout", fault_blackout, KIND_PROCESS},
+    {"restore", fault_restore, KIND_STATE},
+    {"rebuild", fault_rebuild, KIND_ALONE},
+    {"full", fault_full, KIND_DISK},
+    {"hang", fault_hang, KIND_DISK},
+    {"freeze", fault_freeze, KIND_PATRONI},
+    {"burst", fault_burst, KIND_ALONE},
+    {"overflow", fault_overflow, KIND_ALONE},
+};
+
+enum { FAULTS = sizeof(faults) / sizeof(faults[0]) };
+
+static struct fault *fault_named(const char *name)
+{
+    for (size_t i = 0; i < FAULTS; i++) {
+        if (strcmp(faults[i].name, name) == 0) {
+            return &faults[i];
+        }
+    }
+    return NULL;
+}
+
+bool fault_exists(const char *name)
+{
+    return fault_named(name) != NULL;
+}
+
+/* --- the scenario --- */
+
+static void fault_main(void *context)
+{
+    ((const struct fault *)context)->inject();
+    faults_running--;
+}
+
+static void fault_start(struct fault *fault)
+{
+    trace("fault: %s", fault->name);
+    faults_running++;
+    (void)thread_start(fault_main, fault);
+}
+
+static void episode(void)
+{
+    struct fault *first =
+        site.only_fault != NULL ? fault_named(site.only_fault) : &faults[pick(0, FAULTS - 1)];
+    struct fault *second = &faults[pick(0, FAULTS - 1)];
+
+    fault_start(first);
+    if (site.only_fault == NULL && first->kind != KIND_ALONE && second->kind != KIND_ALONE &&
+        first->kind != second->kind) {
+        thread_sleep(pick(0, 10 * SECOND));
+        fault_start(second);
+    }
+    while (faults_running > 0) {
+        thread_sleep(100 * MS);
+    }
+}
+
+/* Waits until the site has been in order for a moment. */
+static void settle(void)
+{
+    const uint64_t end = now + SETTLE_TIME_MAX, calm = pick(SECOND, 3 * SECOND);
+
+    for (uint64_t since = now; now - since < calm; thread_sleep(100 * MS)) {
+        const char *missing = check_unsettled();
+
+        if (missing != NULL && now > end) {
+            fail("settle: %s, although all faults have ended", missing);
+            return;
+        }
+        since = missing != NULL ? now : since;
+    }
+    trace("the site has settled");
+}
+
+/* Changes an unrelated node through the local agent, so that the catalog's indexes keep moving. */
+static void writer_main(void *context)
+{
+    char body[TEXT_BYTES];
+
+    (void)context;
+    for (unsigned count = 0;; count++) {
+        (void)snprintf(body, sizeof(body),
+                       "{\"Node\":\"batch\",\"Address\":\"10.1.0.2\",\"Service\":"
+                       "{\"Service\":\"batch\",\"Tags\":[\"run%u\"]}}",
+                       count);
+        site.write_failed = http_call(site.applications->host, "PUT", "/v1/catalog/register",
+                                      slice_from_text(body), 2 * SECOND, NULL) != 200;
+        thread_sleep(500 * MS);
+    }
+}
+
+void scenario_main(void *context)
+{
+    (void)context;
+    for (size_t i = 0; i < site.node_count; i++) {
+        node_start(&site.nodes[i]);
+        thread_sleep(pick(0, 100 * MS));
+    }
+    if (site.busy) {
+        (void)thread_start(writer_main, NULL);
+    }
+    settle();
+    for (unsigned i = 0; i < EPISODES; i++) {
+        episode();
+        settle();
+    }
+    site.finished = true;
+}

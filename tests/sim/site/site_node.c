@@ -1,0 +1,247 @@
+/* Starts and stops the agents of the site simulator, and replaces the few functions through which
+ * agents in one real process would disturb each other. */
+
+#include <signal.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/resource.h>
+#include <unistd.h>
+
+#include "kv/watch.h"
+#include "server/base/log.h"
+#include "server/replica/replica.h"
+#include "server/role/role.h"
+#include "tests/sim/site/site.h"
+
+#define RESTART_DELAY SECOND
+
+static struct patroni patronis[DATABASES];
+
+void nodes_create(void)
+{
+    const size_t servers = site.server_count;
+
+    site.node_count = servers + DATABASES + APPLICATIONS;
+    site.databases = &site.nodes[servers];
+    site.applications = site.databases + DATABASES;
+    for (unsigned i = 0; i < HOSTS_MAX; i++) {
+        const bool database = i >= servers && i < servers + DATABASES;
+        const size_t before = i < servers ? 0 : database ? servers : servers + DATABASES;
+
+        hosts[i].index = i;
+        (void)snprintf(hosts[i].address, sizeof(hosts[i].address), "10.0.0.%u", i + 1);
+        (void)snprintf(hosts[i].name, sizeof(hosts[i].name), "%s%u",
+                       i < servers ? "s"
+                       : database  ? "db"
+                                   : "app",
+                       (unsigned char)(i - before + 1));
+        site.nodes[i] = (struct node){.host = &hosts[i],
+                                      .server = i < servers,
+                                      .patroni = database ? &patronis[i - servers] : NULL};
+    }
+}
+
+static struct node *node_current(void)
+{
+    return &site.nodes[process_current()->host->index];
+}
+
+bool node_runs(const struct node *node)
+{
+    return node->agent != NULL && !node->agent->dead;
+}
+
+static void node_put_directory(struct buffer *out, const struct node *node)
+{
+    buffer_printf(out, "%s/%s-%u", site.directory, node->host->name, node->generation);
+}
+
+/* Everything that is not set here has its default value, including all timeouts. */
+static void node_put_config(struct buffer *out, const struct node *node)
+{
+    buffer_printf(out, "-hcl=node_name = \"%s\"\nbind_addr = \"%s\"\ndata_dir = \"",
+                  node->host->name, node->host->address);
+    node_put_directory(out, node);
+    buffer_append_text(out, "\"\nretry_interval = \"1s\"\nretry_join = [");
+    for (size_t i = 0; i < site.server_count; i++) {
+        buffer_printf(out, "\"%s\",", hosts[i].address);
+    }
+    buffer_append_text(out, "]\n");
+    if (node->server) {
+        buffer_printf(out, "server = true\nbootstrap_expect = %zu\n", site.server_count);
+        buffer_printf(out, "primary_follows_lock = %s\n", site.rule ? "true" : "false");
+    }
+    buffer_append_char(out, '\0');
+}
+
+static void agent_main(void *context)
+{
+    const struct node *node = context;
+    struct buffer argument = {0}, lock = {0};
+    struct config *config;
+    struct errmsg err;
+
+    /* A killed server still has LMDB's lock file mapped, so its successor needs a new one. */
+    node_put_directory(&lock, node);
+    buffer_append(&lock, "/state/lock.mdb", sizeof("/state/lock.mdb"));
+    (void)unlink(lock.data);
+    buffer_deinit(&lock);
+    node_put_config(&argument, node);
+    if (config_load(1, &argument.data, &config, &err) != 0) {
+        fail("the configuration of %s is invalid: %s", node->host->name, err.text);
+        return;
+    }
+    (void)(node->server ? server_run(config) : client_run(config));
+}
+
+/* Restarts an agent that has exited, as a service manager does. */
+static void node_supervise(void *context)
+{
+    struct node *node = context;
+
+    if (node->wanted && !node_runs(node)) {
+        node_start(node);
+    }
+    kernel_at(now + RESTART_DELAY, node_supervise, node);
+}
+
+void node_start(struct node *node)
+{
+    struct patroni *patroni = node->patroni;
+
+    if (node->agent == NULL) {
+        kernel_at(now + RESTART_DELAY, node_supervise, node);
+    }
+    node->host->off = false;
+    node->wanted = true;
+    if (!node_runs(node)) {
+        trace("%s starts", node->host->name);
+        node->replica = NULL;
+        node->started_at = now;
+        node->terminated = false;
+        node->agent = process_start(node->host, agent_main, node);
+        check_started(node);
+        if (patroni != NULL) {
+            patroni->reported = HEALTH_UNKNOWN;
+        }
+    }
+    if (patroni != NULL && (patroni->process == NULL || patroni->process->dead)) {
+        patroni->process = process_start(node->host, patroni_main, node);
+    }
+}
+
+void node_kill(struct node *node, bool power)
+{
+    trace("%s %s", node->host->name, power ? "loses power" : "is killed");
+    node->wanted = false;
+    node->host->off |= power;
+    process_kill(node->agent);
+    if (power && node->patroni != NULL) {
+        process_kill(node->patroni->process);
+    }
+}
+
+void node_terminate(struct node *node)
+{
+    trace("%s gets SIGTERM", node->host->name);
+    node->wanted = false;
+    if (node_runs(node)) {
+        node->terminated = true;
+        loop_signal(node->agent, SIGTERM);
+    }
+}
+
+/* --- access for the checks --- */
+
+WRAP(int, replica_start,
+     (struct replica * replica, struct membership *membership, struct errmsg *err))
+{
+    const int rc = REAL(replica_start)(replica, membership, err);
+
+    node_current()->replica = rc == 0 ? replica : NULL;
+    return rc;
+}
+
+WRAP(void, replica_stop, (struct replica * replica))
+{
+    node_current()->replica = NULL;
+    REAL(replica_stop)(replica);
+}
+
+/* --- repeatable addresses. A watch table seeds its hash with its own address, and the hash decides
+ * the order in which a restore wakes the blocking queries. --- */
+
+enum { TABLE_SPACING = 1 << 20 };
+
+static uintptr_t table_address = (uintptr_t)1 << 30;
+static bool table_wanted;
+
+WRAP(void *, calloc, (size_t count, size_t size))
+{
+    if (!table_wanted) {
+        return REAL(calloc)(count, size);
+    }
+    table_wanted = false;
+    table_address += TABLE_SPACING;
+    void *table = mmap((void *)table_address, count * size, PROT_READ | PROT_WRITE,
+                       MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+
+    return table == MAP_FAILED ? NULL : table;
+}
+
+WRAP(int, watch_table_new, (struct watch_table * *out))
+{
+    table_wanted = true;
+    return REAL(watch_table_new)(out);
+}
+
+WRAP(void, watch_table_free, (struct watch_table * table))
+{
+    (void)table;
+}
+
+/* --- state that belongs to a real process --- */
+
+WRAP(void, log_output, (const struct log_event *event))
+{
+    trace("    %s [%s] %s: %s", process_current()->host->name, log_level_name(event->level),
+          event->module, event->text);
+}
+
+WRAP(void, log_tap_set, (log_tap tap, void *context, enum log_level level))
+{
+    (void)tap;
+    (void)context;
+    (void)level;
+}
+
+WRAP(bool, process_guard_start, (void (*on_signal)(void *), void *context))
+{
+    (void)on_signal;
+    (void)context;
+    return false;
+}
+
+WRAP(void, process_tame_allocator, (bool started))
+{
+    (void)started;
+}
+
+WRAP(void, process_trim, (void))
+{
+}
+
+WRAP(void, process_drop_start, (void))
+{
+}
+
+/* Simulated descriptors have high numbers, which must not look like a shortage. */
+WRAP(int, getrlimit, (int resource, struct rlimit *out))
+{
+    if (process_current() == NULL) {
+        return REAL(getrlimit)(resource, out);
+    }
+    *out = (struct rlimit){RLIM_INFINITY, RLIM_INFINITY};
+    return 0;
+}

@@ -1,0 +1,134 @@
+#ifndef TESTS_SIM_SITE_SITE_OS_H
+#define TESTS_SIM_SITE_SITE_OS_H
+
+/* The simulated operating system on which the site simulator runs unmodified agents: hosts,
+ * processes, threads, a clock, sockets and disks. All threads are coroutines of one real thread. A
+ * *step* runs one thread until it blocks, or delivers one packet. Running out of memory or
+ * descriptors aborts the run. */
+
+#include <netinet/in.h>
+#include <stdbool.h>
+#include <stdint.h>
+#include <sys/types.h>
+
+#include "kv/util/slice.h"
+
+/* Defines a replacement for a function that the agent calls. tests/CMakeLists.txt finds these
+ * definitions and passes their names to the linker's --wrap. REAL(name) is the original. */
+#define WRAP(type, name, parameters)                                                               \
+    type __real_##name parameters;                                                                 \
+    type __wrap_##name parameters;                                                                 \
+    type __wrap_##name parameters
+#define REAL(name) __real_##name
+
+#define US UINT64_C(1000) /* All times are in nanoseconds. */
+#define MS (1000 * US)
+#define SECOND (1000 * MS)
+#define NEVER UINT64_MAX
+
+enum { HOSTS_MAX = 12, PORT_SERVER = 8300, PORT_GOSSIP = 8301, PORT_HTTP = 8500, PORT_DNS = 8600 };
+
+/* The kinds of traffic that a partition can block. */
+enum traffic { TRAFFIC_SERVER = 1, TRAFFIC_GOSSIP = 2, TRAFFIC_ALL = 3 };
+
+struct host {
+    char name[8];
+    char address[16];
+    unsigned index;
+    bool off; /* The host has no power, so it does not even reset connections. */
+    bool disk_full;
+    bool disk_hangs;
+    unsigned blocked[HOSTS_MAX]; /* the enum traffic that cannot pass to or from each host */
+    uint16_t last_port;
+};
+
+struct process {
+    struct host *host;
+    bool dead;
+    uint64_t stopped_until; /* No thread runs before this time, as after SIGSTOP. */
+    struct loop *loop;      /* the event loop; see site_uv.c */
+};
+
+struct thread;
+
+extern struct host hosts[HOSTS_MAX];
+extern uint64_t now;
+
+/* --- site_kernel.c --- */
+
+/* Seeds the random generator of the kernel, which decides all delays and feeds getrandom. */
+void kernel_seed(uint64_t seed);
+/* Advances the generator `state` and returns a number from `low` to `high`, inclusive. */
+uint64_t random_from(uint64_t *state, uint64_t low, uint64_t high);
+/* Returns a number from `low` to `high`, inclusive, from the kernel's generator. */
+uint64_t kernel_random(uint64_t low, uint64_t high);
+/* Returns zeroed memory, which the caller may free. */
+void *allocate(size_t bytes);
+/* Makes `call` a step at the time `due`. It runs outside any thread and must not block. */
+void kernel_at(uint64_t due, void (*call)(void *context), void *context);
+/* Runs the next step. Returns the process that ran, or NULL if the step was not a thread's. */
+struct process *kernel_step(void);
+
+/* Creates a process whose first thread runs `body`. The process ends when `body` returns. Its
+ * memory stays valid until the end of the run. */
+struct process *process_start(struct host *host, void (*body)(void *context), void *context);
+/* Ends a process as SIGKILL does. Accepts NULL. Does not return if the caller belongs to it. */
+void process_kill(struct process *process);
+/* Returns the running process, or NULL outside any thread. */
+struct process *process_current(void);
+
+/* Starts another thread in the running process. */
+struct thread *thread_start(void (*body)(void *context), void *context);
+/* Returns the running thread, or NULL. */
+struct thread *thread_current(void);
+/* Blocks until `deadline` or thread_wake. The caller must check its condition again. */
+void thread_wait(uint64_t deadline);
+/* Ends a thread's thread_wait. Accepts NULL. */
+void thread_wake(struct thread *thread);
+/* Blocks for the whole of `duration`. */
+void thread_sleep(uint64_t duration);
+
+/* --- site_net.c. Functions that return int report errors as negative errno values. --- */
+
+/* Returns whether `traffic` can pass between two hosts now. */
+bool net_passes(const struct host *a, const struct host *b, enum traffic traffic);
+/* Returns a port's address on `host`, or on the loopback interface if `host` is NULL. */
+struct sockaddr_in net_address(const struct host *host, uint16_t port);
+/* Opens a socket of `process` with the type SOCK_STREAM or SOCK_DGRAM. Returns its descriptor. */
+int net_open(struct process *process, int type);
+/* These behave like the system calls of the same names on a non-blocking socket. */
+int net_bind(int fd, const struct sockaddr_in *address);
+void net_listen(int fd);
+int net_accept(int fd);
+void net_connect(int fd, const struct sockaddr_in *address);
+ssize_t net_read(int fd, void *out, size_t bytes);
+ssize_t net_write(int fd, struct slice data);
+void net_send_to(int fd, const struct sockaddr_in *address, struct slice data);
+ssize_t net_receive_from(int fd, void *out, size_t bytes, struct sockaddr_in *from);
+void net_close(int fd);
+/* Returns 0 once net_connect has succeeded, -EAGAIN while it is in progress, or its error. */
+int net_connected(int fd);
+/* Returns the socket's own address, or that of its peer. */
+struct sockaddr_in net_name(int fd, bool peer);
+/* Makes an idle connection probe its peer at this interval. */
+void net_keep_alive(int fd, uint64_t interval);
+/* Returns whether a read would not block. Otherwise the next change wakes the running thread, and
+ * `*deadline` is lowered to the time at which a timer descriptor expires. */
+bool net_readable(int fd, uint64_t *deadline);
+/* Closes all descriptors of a process. */
+void net_close_all(const struct process *process);
+/* Returns the set of hosts, one bit each, to whose server port `process` has a connection. Sets
+ * `*stalled` if one of these connections is broken or waits for a retransmission. */
+unsigned net_servers_of(const struct process *process, bool *stalled);
+
+/* --- site_disk.c --- */
+
+/* Returns whether the running process has no space to write to `fd`, and sets errno if so. */
+bool disk_refuses(int fd);
+
+/* --- site_uv.c --- */
+
+/* Delivers a signal to the handler that the process has installed through libuv, if any. */
+void loop_signal(struct process *process, int number);
+
+#endif

@@ -299,9 +299,12 @@ static const char *on_newcomer(void *context, const struct gossip_member *newcom
         hello_fits(&membership->identity, &peer, membership->reason, sizeof(membership->reason))) {
         return NULL;
     }
-    /* The server may have been admitted earlier, before both sides knew their cluster ids. */
+    /* The server may have been admitted earlier, before both sides knew their cluster ids. An entry
+     * with another id is a different server. After a rebuild, agents still spread messages about
+     * the former servers, which must not hide their successors of the same name. */
     struct entry *entry = member_index_find(&membership->member_index, newcomer->name);
-    if (entry != NULL && !entry->foreign) {
+    if (entry != NULL && !entry->foreign && uuid_parse(gossip_tag(newcomer, "id"), &peer.id) &&
+        uuid_equal(&peer.id, &entry->member.id)) {
         member_index_reject(&membership->member_index, entry);
         wake(membership);
     }

@@ -60,12 +60,13 @@ struct dns_config {
     uint32_t recursor_timeout_ms; /* Per recursor; default: 2000. */
     bool recursor_random;         /* Start with a random recursor instead of the first. */
     bool advertise_ra;            /* Set the RA flag even if there are no recursors. */
-    bool confirm_always;          /* allow_stale is false; see dns_options.confirm. */
-    bool stale_bounded;           /* Confirm the store first if it is older than max_stale_ms. */
+    /* allow_stale is false, so update the store before every answer (dns_options.confirm). */
+    bool confirm_always;
+    bool stale_bounded; /* If the store is older than max_stale_ms, update it before answering. */
     uint64_t max_stale_ms;
-    /* If true, responses include only what `rights` (encoded for rights_new) allows reading. Empty
-     * `rights` mean that the DNS token is unknown. As in Consul, every query that needs the catalog
-     * then gets SERVFAIL. */
+    /* If true, responses include only what the permissions in `rights` allow the DNS token to read.
+     * `rights` is in the encoding that rights_new parses. If `rights` is empty, the DNS token is
+     * unknown. As in Consul, every query that needs the catalog then gets SERVFAIL. */
     bool restricted;
     struct slice rights;
 };
@@ -87,15 +88,15 @@ struct dns_mirrored {
     bool of_service;   /* For ADDRESS: `name` is a service rather than a node. */
 };
 
-/* Callbacks for a store that is a mirror, which fetches parts of the catalog on demand. They are
- * called from the DNS threads and must not block. Names are in lower case. */
+/* Callbacks for a mirror. A mirror is a client agent's store, which fetches parts of the catalog on
+ * demand. The callbacks run on the DNS threads and must not block. Names are in lower case. */
 struct dns_mirror {
     void *context;
-    /* Returns true if the store has the entry, even if the entry says that the name does not exist.
-     * It then fills in `out`, which borrows from `txn`. */
+    /* Returns true and fills in `out` if the store has the entry. An entry that says that the name
+     * does not exist also counts. `out` borrows from `txn`. */
     bool (*find)(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
                  struct dns_mirrored *out);
-    /* Asks for an entry that a query is waiting for. Once the store has it, call
+    /* Requests an entry that a query is waiting for. Once the entry is in the store, call
      * dns_server_mirrored from any thread. `name` is borrowed. */
     void (*want)(void *context, enum dns_mirror_kind kind, struct slice name);
     uint64_t wait_ms; /* How long a query waits for an entry before it gets SERVFAIL. */
@@ -109,16 +110,18 @@ struct dns_options {
     uint16_t port;    /* 0 selects a free port; see dns_server_port. */
     unsigned threads; /* At most DNS_THREADS_MAX; 0 means 1. */
     uint64_t seed;    /* Seed for shuffling the records. */
-    /* Asks for the store to be confirmed, that is, brought up to date with the cluster. It is
-     * called from the DNS threads and must not block. Report the outcome later with
-     * dns_server_confirm. If it is NULL, queries that need a confirmation get SERVFAIL. */
+    /* Requests a confirmation, which means bringing the store up to date with the cluster. The
+     * callback runs on the DNS threads and must not block. Report the outcome later with
+     * dns_server_confirm. If the callback is NULL, queries that need a confirmation get
+     * SERVFAIL. */
     void (*confirm)(void *context);
     void *context;
     const struct dns_mirror *mirror; /* Copied. NULL if the store has the whole catalog. */
     uint64_t tcp_idle_ms;            /* 0 means DNS_TCP_IDLE_MS. */
     bool absent;                     /* See dns_server_set_absent. */
-    /* Optional. Returns an inherited socket that is already bound to `address`, which the server
-     * then owns, or -1 if the server should bind its own. `type` is SOCK_DGRAM or SOCK_STREAM. */
+    /* Optional. Returns an inherited socket that is already bound to `address`. The server then
+     * owns that socket. Returns -1 if the server should bind a new socket. `type` is SOCK_DGRAM or
+     * SOCK_STREAM. */
     int (*take_socket)(int type, const struct sockaddr *address);
 };
 
@@ -141,8 +144,8 @@ uint16_t dns_server_port(const struct dns_server *dns);
 /* Copies a new configuration, which applies from the next query on. Returns DNS_ECONFIG and keeps
  * the old configuration if a name is invalid or memory runs out. */
 int dns_server_reload(struct dns_server *dns, const struct dns_config *config);
-/* Replaces dns_config.rights with a copy of `rights`; dns_server_reload never changes them. Returns
- * 0 or DNS_ENOMEM. */
+/* Replaces dns_config.rights with a copy of `rights`. dns_server_reload never changes that field.
+ * Returns 0 or DNS_ENOMEM. */
 int dns_server_set_rights(struct dns_server *dns, struct slice rights);
 /* Replaces the configured recursor at `index` with a copy of `address`, until the next reload. Call
  * it from the thread that calls dns_server_reload. Returns 0, or DNS_ENOMEM with nothing
@@ -156,15 +159,17 @@ void dns_server_stop(struct dns_server *dns);
 /* Records that the store was up to date with the cluster at `at_ms` (CLOCK_MONOTONIC). A time
  * before the one already recorded is ignored. May be called from any thread. */
 void dns_server_set_fresh(struct dns_server *dns, uint64_t at_ms);
-/* Sets whether the store lacks the cluster's state altogether, as opposed to being stale. While it
- * does, queries that need the store get SERVFAIL. May be called from any thread. */
+/* Sets whether the store is absent, meaning that it holds none of the cluster's state (a stale
+ * store is not absent). While the store is absent, queries that need it get SERVFAIL. May be called
+ * from any thread. */
 void dns_server_set_absent(struct dns_server *dns, bool absent);
-/* Returns the number of the latest confirmation request. Read it before bringing the store up to
- * date, and then pass it to dns_server_confirm. */
+/* Returns the sequence number of the latest request to update the store (see dns_options.confirm).
+ * Read this number first, then update the store, and then pass the number to dns_server_confirm. */
 uint64_t dns_server_confirm_wanted(const struct dns_server *dns);
-/* Completes all confirmation requests up to `wanted`. `good` says whether the store was brought up
- * to date after dns_server_confirm_wanted returned that number; if not, the waiting queries get
- * SERVFAIL. Always call it from the same thread. */
+/* Completes all requests to update the store, up to sequence number `wanted`. Pass true for `good`
+ * if the store was brought up to date after dns_server_confirm_wanted returned that number. If
+ * `good` is false, the waiting queries get SERVFAIL. Always call this function from the same
+ * thread. */
 void dns_server_confirm(struct dns_server *dns, uint64_t wanted, bool good);
 
 /* --- functions for the mirror --- */
@@ -186,8 +191,9 @@ enum {
     DNS_STALE_COUNTED_MS = 5000,
 };
 
-/* A histogram of query latency. Each query counts with the duration of the event loop iteration
- * that received it, so time spent waiting for recursors or for a confirmation is not included. */
+/* A histogram of query latency. A query's latency is taken to be the duration of the event loop
+ * iteration that received the query. Time spent waiting for recursors or for an update of the store
+ * is therefore not included. */
 enum { DNS_TIMES = 24 };
 struct dns_times {
     uint64_t sum_ns;
@@ -195,8 +201,8 @@ struct dns_times {
     uint64_t counts[DNS_TIMES];
 };
 
-/* Totals over all threads since the start. Each counter is exact, but they are not all read at the
- * same instant. */
+/* Totals over all threads since the server started. Each counter is exact, but the counters are not
+ * all read at the same instant. */
 struct dns_stats {
     uint64_t udp_queries, tcp_queries;
     uint64_t domain_queries, reverse_queries; /* Queries in our domain, and reverse lookups. */
@@ -204,8 +210,9 @@ struct dns_stats {
     uint64_t silent;                  /* Messages that were ignored without a response. */
     uint64_t truncated;               /* Responses with the TC flag. */
     uint64_t stale;                   /* Responses from a store older than DNS_STALE_COUNTED_MS. */
-    uint64_t confirmed;        /* Queries that waited for a confirmation or a mirror entry. */
-    uint64_t unconfirmed;      /* Queries that failed to get a confirmation or a mirror entry. */
+    uint64_t confirmed; /* Queries that waited for a store update or a mirror entry. */
+    /* Queries that did not get the store update or mirror entry that they needed. */
+    uint64_t unconfirmed;
     uint64_t forwarded;        /* Queries sent to recursors, counting each attempt. */
     uint64_t forward_failures; /* Attempts that failed or timed out. */
     uint64_t forward_refused;  /* Queries not forwarded because of a limit or a loop. */

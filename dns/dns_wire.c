@@ -73,7 +73,8 @@ uint32_t dns_reader_u32(struct dns_reader *reader)
     return bytes == NULL ? 0 : ((uint32_t)be16(bytes) << 16) | be16(bytes + 2);
 }
 
-/* Reads the rest of a compression pointer and returns its target, or NULL if that is invalid. */
+/* Reads the second byte of a compression pointer. Returns the position that it points to, or NULL
+ * if the pointer is invalid. */
 static const uint8_t *reader_pointer(struct dns_reader *reader, uint8_t first,
                                      const uint8_t *segment)
 {
@@ -95,7 +96,7 @@ void dns_reader_name(struct dns_reader *reader, struct dns_name_text *out)
 {
     struct dns_reader local = *reader;
     const uint8_t *segment = local.at;
-    /* The position after the first pointer, where the caller continues. */
+    /* The position after the first compression pointer. The caller continues reading there. */
     const uint8_t *behind = NULL;
     size_t size = 0;
     size_t label_count = 0;
@@ -357,8 +358,8 @@ size_t dns_labels_from_text(struct slice text, uint8_t *out, size_t out_bytes)
 
 /* --- writing --- */
 
-/* Reserves `size` bytes and returns their address. Returns NULL if they do not fit or the writer is
- * only measuring. */
+/* Reserves `size` bytes and returns their address. Returns NULL if the bytes do not fit, or if the
+ * writer only measures the message's size. */
 static uint8_t *writer_take(struct dns_writer *writer, size_t size)
 {
     if (writer->failed || writer->limit - writer->size < size) {

@@ -100,11 +100,11 @@ struct dns_name_text {
     uint8_t labels[DNS_LABELS_MAX];
 };
 
-/* Reads and decompresses a name. To rule out loops, each pointer must point after the header and
- * before the part of the name that contains it. On failure, sets `failed` and returns the root
- * name. */
+/* Reads and decompresses a name. To rule out loops, each compression pointer must point past the
+ * header but before every part of the name that has been read so far. On failure, sets `failed` and
+ * returns the root name. */
 void dns_reader_name(struct dns_reader *reader, struct dns_name_text *out);
-/* Skips a name without following compression pointers. Sets `failed` if it is malformed. */
+/* Skips a name without following compression pointers. Sets `failed` if the name is malformed. */
 void dns_reader_skip_name(struct dns_reader *reader);
 
 /* A parsed query. */
@@ -132,25 +132,25 @@ enum dns_verdict {
     DNS_QUERY_NO_NAME, /* The header announces a question that is missing; respond with REFUSED. */
 };
 
-/* Parses a query with the rules of Consul's DNS library. It must have one question, and at most one
- * answer, one authority and two additional records. Missing records and trailing bytes are ignored,
- * but a truncated record is an error. If there are several OPT records, the last one counts.
- *
- * Unless the result is DNS_QUERY_IGNORE, at least the ID and flags in `out` are set. */
+/* Parses a query with the rules of Consul's DNS library. The query must have one question. It may
+ * have at most one answer, one authority record and two additional records. Missing records and
+ * trailing bytes are ignored, but a truncated record is an error. If there are several OPT records,
+ * the last one counts. Unless the result is DNS_QUERY_IGNORE, at least the ID and flags in `out`
+ * are set. */
 enum dns_verdict dns_query_parse(const void *message, size_t size, struct dns_query *out);
 
 /* --- names for writing --- */
 
-/* A name, represented as its own labels followed by a parent name (NULL for the root). It remembers
- * its offset in the message being written, so that later uses can be compressed without a
- * search. */
+/* A DNS name, stored as its first labels plus a pointer to the parent name (NULL for the root). The
+ * struct also records where the name appears in the message being written. Later uses of the name
+ * can then be compressed without a search. */
 struct dns_name {
     const uint8_t *labels; /* Length-prefixed labels without the root; borrowed. */
     uint16_t size;
     struct dns_name *parent;
     const uint8_t *flat; /* Optional copy of the complete name in wire format, or NULL. */
     uint16_t flat_size;
-    uint64_t pass; /* The dns_writer.pass for which `offset` is valid. */
+    uint64_t pass; /* `offset` is valid only while this equals dns_writer.pass. */
     uint16_t offset;
     uint64_t mark; /* Detects repeated SRV targets; see dns_message.c. */
 };
@@ -158,9 +158,9 @@ struct dns_name {
 /* Returns the uncompressed size of the name in bytes, including the root. */
 size_t dns_name_size(const struct dns_name *name);
 
-/* Converts a name such as "a.b.c", with an optional final dot, to length-prefixed labels without
- * the root. Returns the number of bytes written to `out`, or 0 if the name or a label is empty or
- * too long. */
+/* Converts a name such as "a.b.c" to length-prefixed labels, without the root label. A final dot is
+ * allowed. Returns the number of bytes written to `out`. Returns 0 if the name or one of its labels
+ * is empty or too long. */
 size_t dns_labels_from_text(struct slice text, uint8_t *out, size_t out_bytes);
 
 /* --- writing --- */
@@ -229,16 +229,17 @@ struct dns_record {
  * the start of the record. */
 void dns_writer_record(struct dns_writer *writer, const struct dns_record *record);
 
-/* Returns a TXT record for a metadata pair, which borrows the arguments. Its text is "key=value"
- * with RFC 1464 quoting, or only the value if the key starts with "rfc1035-" in any case. */
+/* Returns a TXT record for a metadata pair. The record borrows the arguments. Its text is
+ * "key=value" with RFC 1464 quoting. If the key starts with "rfc1035-" (ignoring case), the text is
+ * only the value. */
 struct dns_record dns_record_meta(struct dns_name *owner, uint32_t ttl_s, struct slice key,
                                   struct slice value);
 
 /* Returns the size in bytes of the OPT record for the response to `query`, or 0 without EDNS. */
 size_t dns_opt_size(const struct dns_query *query);
-/* Appends the OPT record for the response to an EDNS query. It has version 0, the client's own
- * payload size and no DO flag. Only the client subnet option is echoed, with scope 0, because the
- * response is the same for all clients. */
+/* Appends the OPT record for the response to an EDNS query. The record has version 0, the payload
+ * size that the client advertised, and no DO flag. The only option that is echoed is the client
+ * subnet. Its scope is 0, because the response is the same for all clients. */
 void dns_writer_opt(struct dns_writer *writer, const struct dns_query *query);
 
 #endif

@@ -2,8 +2,8 @@
 #define KV_JOURNAL_HOOK_H
 
 /* A callback through which the KV and session code reports lock events during a transaction. The
- * journal lives in a higher layer, and this hook lets it see every way in which a lock can change
- * hands. */
+ * journal, which records the history of locks, is implemented in a higher layer. This hook lets the
+ * journal see every change of a lock's holder. */
 
 #include "kv/store.h"
 #include "kv/util/uuid.h"
@@ -18,7 +18,7 @@ enum journal_hook_event {
 
     JOURNAL_HOOK_SESSION_CREATED,
     /* The session is about to be destroyed, but is still stored. Events for its locks follow.
-     * `name` is the check that invalidates the session, or empty. */
+     * `name` is the check that invalidates the session, or is empty if no check is the cause. */
     JOURNAL_HOOK_SESSION_ENDS,
 };
 

@@ -10,7 +10,8 @@
  * and then the value. */
 enum { KV_RECORD_HEAD_BYTES = 4 * sizeof(uint64_t) + UUID_BYTES };
 
-/* A prefix is deleted in batches of this many keys, because a write invalidates the scan. */
+/* Keys under a prefix are collected and then deleted in batches of this size, because a write would
+ * invalidate a running scan. */
 enum { KV_BATCH_COUNT = 256 };
 
 #define KV_INDEX_NAME SLICE_LITERAL("kvs")
@@ -227,8 +228,9 @@ static bool kv_entry_same(const struct kv_entry *a, const struct kv_entry *b)
            uuid_equal(&a->session, &b->session) && slice_equal(a->value, b->value);
 }
 
-/* Replaces `previous` with `next`, and fills in the CreateIndex and ModifyIndex of `next`. If the
- * two are equal, nothing changes, not even ModifyIndex. `next` must not point into the store. */
+/* Replaces the entry `previous` with `next`, and fills in the CreateIndex and ModifyIndex of
+ * `next`. If the two entries are equal, nothing changes, not even ModifyIndex. `next` must not
+ * point into the store. */
 static int kv_replace(struct store_txn *txn, uint64_t index, const struct kv_entry *previous,
                       bool exists, struct kv_entry *next, bool *changed)
 {
@@ -289,7 +291,7 @@ int kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice
     if (rc != 0) {
         return rc;
     }
-    /* ModifyIndex is 0 exactly if the entry is missing, so this comparison also handles cas=0. */
+    /* A ModifyIndex of 0 means that the entry is missing, so this comparison also handles cas=0. */
     if (previous.modify_index != cas) {
         *done = false;
         return STORE_OK;

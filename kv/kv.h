@@ -59,13 +59,15 @@ int kv_scan_from(struct kv_scan *scan, struct store_txn *txn, struct slice prefi
 int kv_scan_next(struct kv_scan *scan, struct kv_entry *out);
 /* Ends a scan and frees its resources. */
 void kv_scan_end(struct kv_scan *scan);
-/* Raises `*index` to the highest tombstone index under `prefix`. A listing's X-Consul-Index is the
- * maximum of this and the ModifyIndex of its entries. If there are neither entries nor tombstones,
- * or the prefix is empty, the listing uses kv_index instead.
+/* Raises `*index` to the highest index of a tombstone under `prefix`.
  *
- * One call reads at most `max` tombstones, starting at the key in `from`, which is initially the
- * prefix. It updates `from` for the next call, and sets `*more` to false at the end. Returns 0 or a
- * store error. */
+ * A listing's X-Consul-Index is the maximum of that index and the ModifyIndex of the listed
+ * entries. If there are neither entries nor tombstones, or the prefix is empty, the listing uses
+ * kv_index instead.
+ *
+ * One call reads at most `max` tombstones, starting at the key in `from`. Set `from` to the prefix
+ * before the first call. The function updates `from` for the next call, and sets `*more` to false
+ * at the end. Returns 0 or a store error. */
 int kv_tombstone_index(struct store_txn *txn, struct slice prefix, struct buffer *from, size_t max,
                        uint64_t *index, bool *more);
 
@@ -81,8 +83,8 @@ int kv_cas(struct store_txn *txn, uint64_t index, struct slice key, struct slice
 /* Deletes an entry, even if it is locked, and leaves a tombstone. Deleting a missing key succeeds
  * and changes nothing. Returns 0 or a store error. */
 int kv_delete(struct store_txn *txn, uint64_t index, struct slice key);
-/* Like kv_delete, but deletes only if the entry's ModifyIndex equals `cas`. `*done` is false if it
- * differs, and true if the key was deleted or did not exist. */
+/* Like kv_delete, but deletes only if the entry's ModifyIndex equals `cas`. `*done` is false if
+ * ModifyIndex differs. It is true if the key was deleted or did not exist. */
 int kv_delete_cas(struct store_txn *txn, uint64_t index, struct slice key, uint64_t cas,
                   bool *done);
 /* Deletes every entry whose key starts with `prefix`, and leaves a tombstone for each. Returns 0 or
@@ -100,9 +102,9 @@ int kv_lock(struct store_txn *txn, uint64_t index, struct slice key, struct slic
 int kv_unlock(struct store_txn *txn, uint64_t index, struct slice key, struct slice value,
               uint64_t flags, const struct uuid *session, bool *released);
 
-/* Releases the lock on `key` whichever session holds it, and keeps LockIndex, the value and the
- * flags. This is used to invalidate a session whose behavior is "release". Returns STORE_ENOTFOUND
- * if the key does not exist. */
+/* Releases the lock on `key`, no matter which session holds it. LockIndex, the value and the flags
+ * stay the same. This function is used when a session with behavior "release" is invalidated.
+ * Returns STORE_ENOTFOUND if the key does not exist. */
 int kv_lock_clear(struct store_txn *txn, uint64_t index, struct slice key);
 
 /* The functions above also maintain STORE_SESSION_KEY. Scan that table to find the keys that a

@@ -45,7 +45,7 @@ int kv_list_end(struct kv_list *list, int rc, struct buffer *last, bool *listed)
         buffer_append_slice(last, list->prefix); /* The tombstone scan starts at the prefix. */
         rc = STORE_OK;
     }
-    kv_scan_end(&list->scan); /* Only now, because list->key may point into the scan's memory. */
+    kv_scan_end(&list->scan); /* End the scan last, because list->key may point into its memory. */
     return last->failed ? STORE_ENOMEM : rc;
 }
 

@@ -28,9 +28,9 @@ struct kv_list {
     size_t count;
 };
 
-/* Begins a step. `last` holds the position where the previous step ended, and is empty for the
- * first step. `prefix` is borrowed until kv_list_end, which the caller must call unless this
- * function returns a store error. */
+/* Begins one step of a listing. `last` holds the position where the previous step ended, and is
+ * empty for the first step. `prefix` is borrowed until kv_list_end. On success, the caller must
+ * call kv_list_end. Returns 0 or a store error. */
 int kv_list_begin(struct kv_list *list, struct store_txn *txn, struct slice prefix,
                   struct buffer *last);
 /* Reads the next entry, and raises `*index` to the entry's ModifyIndex if that is higher. Returns
@@ -38,9 +38,9 @@ int kv_list_begin(struct kv_list *list, struct store_txn *txn, struct slice pref
 int kv_list_next(struct kv_list *list, struct kv_entry *entry, uint64_t *index);
 /* Returns true if the step has read KV_LIST_COUNT_MAX entries and should end. */
 bool kv_list_full(const struct kv_list *list);
-/* Ends the step and saves the position for the next one in `last`. `rc` is the last result of
- * kv_list_next. If it is STORE_ENOTFOUND, this sets `*listed`, and the caller continues with
- * kv_list_index. Returns 0 or a store error. */
+/* Ends the step and saves the position for the next step in `last`. `rc` is the last result of
+ * kv_list_next. If `rc` is STORE_ENOTFOUND, all entries have been read: the function sets
+ * `*listed`, and the caller continues with kv_list_index. Returns 0 or a store error. */
 int kv_list_end(struct kv_list *list, int rc, struct buffer *last, bool *listed);
 
 /* Runs one step of computing the listing's index, after all entries have been read. Deletions under
@@ -49,10 +49,10 @@ int kv_list_end(struct kv_list *list, int rc, struct buffer *last, bool *listed)
 int kv_list_index(struct store_txn *txn, struct slice prefix, struct buffer *last, uint64_t *index,
                   bool *done);
 
-/* Computes the name under which `key` appears in a listing of keys: the key up to and including the
- * first separator after the prefix, or else the whole key. Stores the result in `name`, which must
- * be empty before the first call. Returns false if the name is the same as in the previous call, so
- * that the caller can skip duplicates. */
+/* Computes the name under which `key` appears in a listing of keys. The name ends with the first
+ * separator after the prefix. Without such a separator, the name is the whole key. Stores the
+ * result in `name`, which must be empty before the first call. Returns false if the name is the
+ * same as in the previous call, so that the caller can skip duplicates. */
 bool kv_list_name(struct buffer *name, struct slice key, struct slice prefix,
                   struct slice separator);
 

@@ -1,5 +1,5 @@
-/* Opening and closing the state store, its transactions and savepoints, and the list of changes
- * that wakes blocking queries. */
+/* Opens and closes the state store, and runs its transactions and savepoints. This file also keeps
+ * the list of changes that is used to wake blocking queries. */
 
 #include "kv/store_internal.h"
 
@@ -23,7 +23,8 @@ enum {
 
 /* Default limit on the size of the data in the state store. */
 #define STORE_BYTES_MAX_DEFAULT ((size_t)16 << 30)
-/* Minimum size of the reserve above bytes_max. The reserve is normally an eighth of bytes_max. */
+/* Minimum size of the reserve, which is extra space above bytes_max that allows deletions in a full
+ * store. The reserve is normally an eighth of bytes_max. */
 #define STORE_RESERVE_BYTES_MIN ((size_t)4 << 20)
 /* Upper bound for the size of LMDB's lock file: a cache line per reader, plus a page for the
  * header. */
@@ -131,9 +132,10 @@ int store_txn_error(struct store_txn *txn, int rc)
 
 /* --- the mark file, which records whether data.mdb can be trusted --- */
 
-/* Formats the mark for a store that is in use. The mark includes the boot ID, because unsynced data
- * survives only in the page cache. It also includes the file's device and inode, because a copy of
- * an open store may be inconsistent. Without a boot ID, the mark is one that is never trusted. */
+/* Formats the contents of the mark file for a store that is in use. The text includes the boot ID,
+ * because unsynced data is lost in a reboot. It also includes the device and inode of data.mdb,
+ * because a copy of an open store may be inconsistent. Without a boot ID, the text is one that
+ * store_trusted never accepts. */
 static void store_mark_open(const char *boot_id, const struct stat *data,
                             char out[STORE_MARK_BYTES_MAX])
 {
@@ -145,8 +147,8 @@ static void store_mark_open(const char *boot_id, const struct stat *data,
                    (unsigned long long)data->st_dev, (unsigned long long)data->st_ino);
 }
 
-/* Reads the mark file into `out`. An unreadable mark yields an empty string, which is never
- * trusted. */
+/* Reads the mark file into `out`. If the file is unreadable, `out` is empty, which means that the
+ * store cannot be trusted. */
 static void store_mark_read(int dir_fd, char out[STORE_MARK_BYTES_MAX])
 {
     const int fd = openat(dir_fd, STORE_MARK_NAME, O_RDONLY | O_CLOEXEC);
@@ -186,8 +188,8 @@ static int store_mark_write(int dir_fd, const char *text, struct errmsg *err)
     return STORE_OK;
 }
 
-/* Deletes the store's files. The mark is removed first, so that after a crash in between the next
- * open wipes the store again. */
+/* Deletes the store's files. The mark file is deleted first, so that the next open wipes the store
+ * again if the process crashes halfway. */
 static int store_wipe(int dir_fd, struct errmsg *err)
 {
     const char *const names[] = {STORE_MARK_NAME, STORE_DATA_NAME, STORE_LOCK_NAME};
@@ -204,8 +206,8 @@ static int store_wipe(int dir_fd, struct errmsg *err)
     return STORE_OK;
 }
 
-/* Removes the mark so that the next open wipes the store. The file's contents are unknown after an
- * I/O error. */
+/* Removes the mark file, so that the next open wipes the store. This is needed after an I/O error,
+ * which leaves the contents of data.mdb unknown. */
 static void store_suspect(struct store *store)
 {
     if (!store->suspect) {
@@ -297,10 +299,10 @@ static bool store_trusted(const struct store *store, const struct stat *data, co
     return strcmp(found, expected) == 0;
 }
 
-/* Returns the size of the memory map: twice the limit, plus the reserve. The factor of two is
- * needed because a load keeps the old state until it commits. If the file grew under an earlier,
- * higher limit, its size is used instead. The map takes only address space; store_put enforces the
- * limit. */
+/* Returns the size of the memory map: twice the size limit, plus the reserve. The factor of two is
+ * needed because loading a snapshot keeps the old state until the commit. If the file is larger
+ * than the limit because the limit was lowered, the file's size is used instead. The map takes only
+ * address space; store_put enforces the limit. */
 static size_t store_map_bytes(const struct store *store)
 {
     size_t data_bytes = store->limit_bytes;
@@ -317,10 +319,10 @@ static size_t store_map_bytes(const struct store *store)
     return (2 * data_bytes + reserve_bytes) / store->page_bytes * store->page_bytes;
 }
 
-/* Allocates disk blocks for LMDB's lock file. LMDB maps this file and leaves holes in it, and
- * touching a hole on a full disk would kill the process with SIGBUS. This must run before LMDB
- * opens the file, because closing our descriptor later would drop LMDB's locks. Errors are ignored
- * so that a server can start on a full disk. */
+/* Allocates disk blocks for LMDB's lock file. LMDB maps this file and leaves holes in it. Touching
+ * a hole on a full disk would kill the process with SIGBUS. This function must run before LMDB
+ * opens the file, because closing our descriptor afterwards would release LMDB's file locks. Errors
+ * are ignored so that a server can start on a full disk. */
 static void store_allocate_lock(const struct store *store)
 {
     const int fd = openat(store->dir_fd, STORE_LOCK_NAME, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
@@ -447,7 +449,7 @@ static int store_open_data(struct store *store)
     return rc;
 }
 
-/* Opens data.mdb. Wipes it first if it cannot be trusted, or if LMDB finds it corrupt. */
+/* Opens data.mdb. The file is wiped first if it cannot be trusted or if LMDB finds it corrupt. */
 static int store_open_trusted(struct store *store, const char *boot_id, bool *wiped,
                               struct errmsg *err)
 {
@@ -529,10 +531,11 @@ int store_open(const struct store_options *options, struct store **out, bool *wi
         rc = errmsg_set_errno(err, STORE_EIO, "failed to stat %s/%s", store->dir, STORE_DATA_NAME);
         goto fail;
     }
-    /* The "in use" mark must be on disk before the first commit. */
+    /* The mark file must say "in use" on disk before the first commit. */
     store_mark_open(options->boot_id, &data, mark);
     store_mark_read(store->dir_fd, found);
-    /* Do not rewrite an identical mark, so that a server can restart on a full disk. */
+    /* Do not rewrite the mark file if it is unchanged, so that a server can restart on a full
+     * disk. */
     if (strcmp(found, mark) != 0) {
         rc = store_mark_write(store->dir_fd, mark, err);
         if (rc != 0) {
@@ -564,8 +567,8 @@ void store_close(struct store *store)
         if (mdb_env_sync(store->env, 1) != 0) {
             store_suspect(store);
         } else {
-            /* If this fails, the "in use" mark remains, and the store is wiped after the next
-             * reboot. */
+            /* If this write fails, the mark file still says "in use", and the store is wiped after
+             * the next reboot. */
             (void)store_mark_write(store->dir_fd, STORE_MARK_CLEAN, NULL);
         }
     }
@@ -593,9 +596,10 @@ void store_allocate_ahead(struct store *store)
     if (wanted_bytes <= store->allocated_bytes || mdb_env_get_fd(store->env, &fd) != 0) {
         return;
     }
-    /* Allocate in whole steps rather than page by page. The file size must not change, because
-     * store_map_bytes treats it as the size of the data. The first call starts at offset 0, so it
-     * also fills the holes left by pages that were freed before they were ever written. */
+    /* Allocate in large steps rather than page by page. The file size must not change, because
+     * store_map_bytes treats it as the size of the data. The first call starts at offset 0 and so
+     * also fills any holes in the file. LMDB leaves a hole when it frees a page without ever having
+     * written it. */
     const uint64_t target_bytes =
         (wanted_bytes / STORE_AHEAD_STEP_BYTES + 1) * STORE_AHEAD_STEP_BYTES;
     if (fallocate(fd, FALLOC_FL_KEEP_SIZE, (off_t)store->allocated_bytes,
@@ -615,7 +619,8 @@ void store_usage(struct store *store, struct store_usage *out)
                                 .disk_free_bytes = store_disk_free_bytes(store)};
     if (mdb_env_get_fd(store->env, &fd) == 0 && fstat(fd, &data) == 0) {
         out->file_bytes = (uint64_t)data.st_blocks * STORE_BLOCK_BYTES;
-        if (out->file_bytes > end_bytes) { /* The excess was allocated in advance. */
+        /* The space beyond end_bytes was allocated in advance. */
+        if (out->file_bytes > end_bytes) {
             out->disk_free_bytes += out->file_bytes - end_bytes;
             out->file_bytes = end_bytes;
         }

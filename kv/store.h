@@ -105,12 +105,12 @@ struct store;
 struct store_options {
     /* The directory, which is created if missing. NULL selects a temporary in-memory store. */
     const char *dir;
-    /* Limit on the size of the data; 0 means 16 GiB. The file grows on demand up to this limit plus
-     * a reserve. */
+    /* Limit on the size of the data; 0 means 16 GiB. The file grows on demand, up to this limit
+     * plus a reserve. */
     size_t bytes_max;
     /* Identifies the current boot of the machine. A store that was not closed cleanly is wiped if
-     * it was last used under another boot ID, and the Raft log then rebuilds it. With NULL, such a
-     * store is always wiped. */
+     * it was last used under another boot ID. The state is then rebuilt from the Raft log. If this
+     * field is NULL, a store that was not closed cleanly is always wiped. */
     const char *boot_id;
 };
 
@@ -129,8 +129,7 @@ void store_close(struct store *store);
 
 /* Allocates STORE_AHEAD_BYTES of disk space beyond the data, so that writes can continue for a
  * while if another program fills the disk. Call it periodically from one thread. It makes a system
- * call only if the data has grown, and does nothing if the file system cannot allocate the
- * space. */
+ * call only if the data has grown. It does nothing if the file system cannot allocate the space. */
 void store_allocate_ahead(struct store *store);
 
 /* The store's space usage. `used_bytes` counts the pages that hold data, and `file_bytes` is the
@@ -157,13 +156,14 @@ struct store_txn {
     uint64_t tables_written; /* One bit for each enum store_table that has been written. */
     size_t kv_pages;         /* Approximate number of STORE_KV pages changed by puts. */
     /* Private to the store. */
-    int failure;                   /* The first error that broke the transaction, or 0. */
-    uint64_t used_bytes;           /* Upper estimate of the store's size, for checking the limit. */
-    uint64_t topics_noted;         /* One bit for each topic that was noted with an empty key. */
+    int failure;         /* The first error that broke the transaction, or 0. */
+    uint64_t used_bytes; /* Upper estimate of the store's size, for checking the limit. */
+    /* One bit for each topic for which store_note was called with an empty key. */
+    uint64_t topics_noted;
     size_t note_last_offset;       /* Offset of the last entry in `changes`. */
     struct store_cursors *cursors; /* A read transaction's cursors, cached for the next scan. */
     uintptr_t kv_last;             /* Memory address of the last record put into STORE_KV. */
-    /* A write transaction's cursors, each at the last record used in its table. */
+    /* A write transaction's cursors, one per table. Each stays at the record used last. */
     void *places[STORE_TABLE_COUNT + 1];
 };
 
@@ -184,21 +184,22 @@ void store_read_end(struct store_txn *txn);
  * store see the same state if their IDs are equal. */
 uint64_t store_read_id(const struct store_txn *txn);
 
-/* Supports a writer that keeps its transaction open across event loop iterations. The store calls
- * `commit` whenever the calling thread begins or renews a read, so that the thread sees its own
- * writes. If `commit` fails, the read fails with the same error. Other threads see only committed
- * data. Call this before any other thread uses the store. */
+/* Registers a callback for a writer that keeps its transaction open across event loop iterations.
+ * Whenever the thread that registered `commit` begins or renews a read, the store first calls
+ * `commit`, so that the thread sees its own writes. If `commit` fails, the read fails with the same
+ * error. Other threads see only committed data. Call this function before any other thread uses the
+ * store. */
 void store_before_read(struct store *store, int (*commit)(void *context), void *context);
 
 /* Begins the write transaction. No other write transaction may be open. On success, end it with
  * store_write_commit or store_write_abort. Returns 0 or a store error. */
 int store_write_begin(struct store *store, struct store_txn *txn);
-/* Commits and ends the transaction. On success, the noted changes remain readable, and the caller
- * frees them with store_changes_free. On failure, including any earlier failure that broke the
- * transaction, returns a store error and leaves the store unchanged. */
+/* Commits and ends the transaction. On success, the changes that store_note recorded remain
+ * readable, and the caller frees them with store_changes_free. The commit fails if an earlier error
+ * broke the transaction. On failure, returns a store error and leaves the store unchanged. */
 int store_write_commit(struct store_txn *txn);
-/* Ends a write transaction and discards its writes and noted changes. Safe to call if it has
- * already ended. */
+/* Ends a write transaction. Discards its writes and the changes that store_note recorded. Safe to
+ * call if the transaction has already ended. */
 void store_write_abort(struct store_txn *txn);
 
 /* A part of a write transaction that can be rolled back. Savepoints cannot be nested. Beginning,
@@ -216,8 +217,8 @@ int store_savepoint_begin(struct store_txn *txn, struct store_savepoint *savepoi
 /* Makes the savepoint's writes part of the enclosing transaction. If this fails, the caller must
  * abort the transaction. */
 int store_savepoint_commit(struct store_txn *txn, struct store_savepoint *savepoint);
-/* Discards the savepoint's writes and noted changes, and releases their space. A transaction that
- * was broken by STORE_EFULL or STORE_EIO remains broken. */
+/* Discards the savepoint's writes and the changes that store_note recorded for them, and releases
+ * their space. A transaction that was broken by STORE_EFULL or STORE_EIO remains broken. */
 void store_savepoint_rollback(struct store_txn *txn, struct store_savepoint *savepoint);
 
 /* Looks up a record. `*value` borrows from the transaction. Returns STORE_ENOTFOUND if the key does
@@ -231,8 +232,8 @@ int store_put(struct store_txn *txn, enum store_table table, struct slice key, s
 int store_delete(struct store_txn *txn, enum store_table table, struct slice key);
 /* Gets the number of records in a table without scanning it. Returns 0 or a store error. */
 int store_table_count(struct store_txn *txn, enum store_table table, uint64_t *count);
-/* Removes all records from a table other than STORE_META, without noting any change for waiters.
- * Only records with long keys have to be deleted one by one. Returns 0 or a store error. */
+/* Removes all records from a table other than STORE_META. No blocking query is woken. This is fast,
+ * except that records with long keys are deleted one by one. Returns 0 or a store error. */
 int store_table_clear(struct store_txn *txn, enum store_table table);
 
 /* An iterator over the records whose key starts with `prefix`, in byte order. Any write to the
@@ -245,11 +246,13 @@ struct store_scan {
     struct slice prefix; /* Borrowed until store_scan_end. */
     /* Private to the store. */
     struct buffer key; /* The current key, if it is a long key. */
-    /* IDs (u64) of the folders that the scan has entered, outermost first. */
+    /* IDs (u64) of the folders that the scan has entered, outermost first. A folder groups the long
+     * keys that begin with the same chunks (see store_internal.h). */
     struct buffer folders;
-    /* Number of folders that the prefix passes through. The scan never leaves them. */
+    /* Number of entries in `folders` that the prefix itself determines. The scan never leaves these
+     * folders. */
     size_t floor;
-    void *cursor_long; /* Cursor for the `folders` database; NULL until it is needed. */
+    void *cursor_long; /* Cursor for the database that holds long keys; NULL until it is needed. */
     int position;
 };
 /* Begins a scan of the keys that start with `prefix`, which is borrowed until store_scan_end. On
@@ -273,9 +276,10 @@ typedef int (*store_visit_each)(struct store_txn *txn, struct slice key, struct 
 /* Calls `visit` for every record whose key starts with `prefix`, in byte order. Returns 0, a store
  * error, or the first nonzero result of `visit`.
  *
- * The callback may write to the table, because records are copied in batches of a few hundred
- * before they are visited. Use this function only for tables with small values. Records that the
- * callback writes after the current key may or may not be visited. */
+ * Records are copied in batches of a few hundred before they are visited, so use this function only
+ * for tables with small values. Because of the copy, the callback may write to the table. If the
+ * callback writes a record whose key sorts after the current one, that record may or may not be
+ * visited. */
 int store_visit(struct store_txn *txn, enum store_table table, struct slice prefix,
                 store_visit_each visit, void *context);
 
@@ -293,8 +297,9 @@ int store_index_get(struct store_txn *txn, struct slice name, uint64_t *index);
  * error. */
 int store_index_set(struct store_txn *txn, struct slice name, uint64_t index);
 
-/* Records in a write transaction that (topic, key) has changed, so that its waiters can be woken
- * after the commit. The key is copied. If memory runs out, the commit fails with STORE_ENOMEM. */
+/* Records in a write transaction that `key` has changed in `topic`. After the commit, this record
+ * is used to wake the blocking queries that wait for the key. The key is copied. If memory runs
+ * out, the commit fails with STORE_ENOMEM. */
 void store_note(struct store_txn *txn, enum store_topic topic, struct slice key);
 /* Returns an iterator over the changes recorded by store_note, in order. It is valid until
  * store_changes_free. */
@@ -309,9 +314,9 @@ struct reader store_changes_since(const struct store_txn *txn, size_t mark);
 bool store_changes_next(struct reader *it, enum store_topic *topic, struct slice *key);
 /* Frees the transaction's recorded changes. Safe to call twice. */
 void store_changes_free(struct store_txn *txn);
-/* Moves the changes recorded so far into a placeholder transaction and returns it. The caller reads
- * it like a committed transaction and frees it with store_changes_free. `txn` stays open, with no
- * recorded changes. */
+/* Moves the changes that store_note has recorded so far into a placeholder transaction, and returns
+ * the placeholder. The caller reads the changes as from a committed transaction, and frees them
+ * with store_changes_free. `txn` stays open, with no recorded changes. */
 struct store_txn store_changes_take(struct store_txn *txn);
 
 /* Replaces the whole state, record by record, in one write transaction. Readers see either the old

@@ -11,19 +11,18 @@
 
 #include "kv/store.h"
 
-/* Layout of records in LMDB.
+/* Layout of records in LMDB. A short key is stored directly in its table. It is prefixed with the
+ * byte STORE_KEY_TAG, so that the LMDB key is never empty.
  *
- * A short key is stored directly in its table, prefixed with the byte STORE_KEY_TAG so that the
- * LMDB key is never empty.
+ * A long key is split into chunks of STORE_KEY_INLINE_BYTES (`piece` in the code), and stored like
+ * a path in a tree of "folders". The first chunk is a record in the table, and its value is the ID
+ * (u64) of a folder. The records of all folders are in the `folders` database. Their key is the
+ * folder ID (u64, big-endian) followed by the next chunk. Each full chunk points to another folder.
+ * The final chunk is shorter, possibly empty, and holds the value.
  *
- * A long key is split into chunks of STORE_KEY_INLINE_BYTES (`piece` in the code). The first chunk
- * is a record in the table, and its value is the ID (u64) of a folder. The records of all folders
- * are stored in the `folders` database, keyed by the folder ID (u64, big-endian) and the next
- * chunk. Each full chunk points to a further folder. The final chunk is shorter, possibly empty,
- * and holds the value.
- *
- * The size of a chunk thus tells a folder pointer from a value, and LMDB's key order is byte order
- * on every level. A folder exists as long as it has records. */
+ * The size of a chunk therefore shows whether its record holds a folder ID or a value. On every
+ * level, LMDB's key order equals the byte order of the complete keys. A folder exists as long as it
+ * has records. */
 
 enum {
     STORE_FOLDER_ID_BYTES = 8,
@@ -60,7 +59,8 @@ struct store_cursors {
     MDB_cursor *at[STORE_DBI_COUNT];
 };
 
-/* A level of the key space: either a table or a folder of long keys. */
+/* One level in the tree of keys: either a table, or a folder that holds the next chunks of long
+ * keys (see the layout above). */
 struct store_level {
     MDB_dbi dbi;
     unsigned table; /* Index in store.dbis. */
@@ -73,8 +73,8 @@ struct store_key {
     size_t size;
 };
 
-/* Converts an LMDB error code to a store_error. Also records the transaction's first real failure,
- * because LMDB reports only MDB_BAD_TXN for later calls. */
+/* Converts an LMDB error code to a store_error. Also saves the first error that breaks the
+ * transaction, because LMDB reports only MDB_BAD_TXN for later calls. */
 int store_txn_error(struct store_txn *txn, int rc);
 /* Returns the total size of the pages that hold data, as seen by `mdb_txn`. This is cheap, because
  * LMDB maintains the page counts. */
@@ -100,7 +100,8 @@ MDB_val store_key_compose(struct store_key *key, const struct store_level *level
 bool store_key_split(const struct store_level *level, const MDB_val *mdb_key, struct slice *piece);
 /* Decodes a value that consists of one little-endian u64. Returns 0 or STORE_ECORRUPT. */
 int store_number_decode(struct slice value, uint64_t *number);
-/* Looks up the folder that the full chunk `piece` points to. */
+/* Descends one level in a long key: looks up the folder that the full-size chunk `piece` points
+ * to. */
 int store_level_enter(struct store_txn *txn, const struct store_level *level, struct slice piece,
                       struct store_level *folder);
 

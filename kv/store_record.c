@@ -81,10 +81,9 @@ static void store_number_encode(uint64_t number, char out[sizeof(uint64_t)])
     }
 }
 
-/* Returns the transaction's cached cursor for the level's table, opening it if necessary. Most
- * writes replace the record that was just read, and a cursor that stays on that record saves a
- * second descent of the tree. LMDB frees the cursor with the transaction. The result is an LMDB
- * error code. */
+/* Gets the transaction's cached cursor for the level's table, and opens it if necessary. Most
+ * writes replace the record that was just read. A cursor that stays on that record saves a second
+ * search of the B-tree. LMDB frees the cursor with the transaction. Returns an LMDB error code. */
 static int store_place(struct store_txn *txn, const struct store_level *level, MDB_cursor **cursor)
 {
     *cursor = txn->places[level->table];
@@ -100,8 +99,9 @@ void store_place_close(struct store_txn *txn, size_t table)
     txn->places[table] = NULL;
 }
 
-/* Estimates the number of KV pages that the transaction has changed, which LMDB does not report. A
- * record that is more than half a page from the previous one counts as a new page. */
+/* Updates the estimate of how many KV pages the transaction has changed. LMDB does not report this
+ * number. A record that is more than half a page away from the previous record counts as a new
+ * page. */
 static void store_count_page(struct store_txn *txn, MDB_cursor *cursor)
 {
     MDB_val key;
@@ -226,9 +226,10 @@ static int store_meta_number_set(struct store_txn *txn, struct slice name, uint6
     return store_level_put(txn, &meta, name, slice_from(value, sizeof(value)));
 }
 
-/* Returns the name of a table's surplus counter, which corrects LMDB's record count for long keys.
- * The surplus is the number of long keys minus the number of folder pointers in the table itself.
- * It is unsigned and may wrap around, which cancels out when it is added to the count. */
+/* Returns the name of a table's surplus counter. LMDB's record count is wrong for a table with long
+ * keys, and adding the surplus corrects it. The surplus is the number of long keys minus the number
+ * of records in the table that point to folders. The counter is unsigned and may wrap around, but
+ * the sum is still correct. */
 static struct slice store_surplus_name(enum store_table table, char out[2])
 {
     out[0] = '#';
@@ -249,7 +250,8 @@ static int store_surplus_add(struct store_txn *txn, enum store_table table, int6
     return rc != 0 ? rc : store_meta_number_set(txn, name, surplus + (uint64_t)change);
 }
 
-/* Allocates a new folder ID and stores a pointer to that folder under `piece`. */
+/* Creates a folder for long keys: allocates a new folder ID and stores it under the chunk
+ * `piece`. */
 static int store_folder_make(struct store_txn *txn, const struct store_level *level,
                              struct slice piece, struct store_level *folder)
 {
@@ -330,8 +332,8 @@ static int store_folder_is_empty(struct store_txn *txn, const struct store_level
     return store_txn_error(txn, rc);
 }
 
-/* Removes the empty folders along the path of a deleted key, innermost first. path[0] is the table,
- * and path[depth] is the innermost folder. */
+/* After a long key was deleted, removes the folders on its path that are now empty, innermost
+ * first. path[0] is the table, and path[depth] is the innermost folder. */
 static int store_folders_prune(struct store_txn *txn, const struct store_level *path, size_t depth,
                                struct slice key, int64_t *surplus)
 {
@@ -454,8 +456,8 @@ int store_append(struct store_txn *txn, enum store_table table, struct slice key
     if (key.size >= STORE_KEY_INLINE_BYTES) {
         return store_put_long(txn, table, key, value);
     }
-    /* Folder pointers sort in the same order as their long keys, so this short key also sorts after
-     * them and can be appended. */
+    /* The record for a long key's first chunk sorts like the long key itself. This short key
+     * therefore sorts after all records in the table, and can be appended. */
     const struct store_level level = store_level_table(txn->store, table);
     return store_level_put_flags(txn, &level, key, value, MDB_APPEND);
 }
@@ -489,8 +491,8 @@ int store_table_count(struct store_txn *txn, enum store_table table, uint64_t *c
     return rc;
 }
 
-/* Deletes a table's long keys one by one, because their folders are stored in a database that all
- * tables share. Long keys are rare. */
+/* Deletes a table's long keys one by one. They cannot be dropped together, because all tables share
+ * the database that holds their later chunks. Long keys are rare. */
 static int store_table_clear_long(struct store_txn *txn, enum store_table table)
 {
     struct buffer key = {0};

@@ -1,5 +1,5 @@
-/* Scans over the store's tables in key order, and store_visit and store_checksum, which are built
- * on them. store_internal.h explains how long keys are split into folders. */
+/* Scans the store's tables in key order. store_visit and store_checksum are built on these scans.
+ * store_internal.h explains how long keys are split into chunks and stored in folders. */
 
 #include "kv/store_internal.h"
 
@@ -97,8 +97,8 @@ static int store_scan_seek(struct store_scan *scan, struct slice piece, MDB_val 
     return store_txn_error(scan->txn, rc);
 }
 
-/* Descends into the folders that a long prefix passes through. The scan never leaves these
- * folders. */
+/* If the prefix is long enough to be split into chunks, descends into the folder of each full
+ * chunk. The scan never leaves these folders. */
 static int store_scan_enter_prefix(struct store_scan *scan)
 {
     struct slice rest = scan->prefix;
@@ -211,8 +211,8 @@ static int store_scan_leave(struct store_scan *scan)
     return rc == MDB_NOTFOUND ? STORE_ECORRUPT : store_txn_error(scan->txn, rc);
 }
 
-/* Returns true if `piece` still matches the scan's prefix. Levels deeper than scan->floor always
- * match. */
+/* Returns true if the chunk `piece` matches the scan's prefix. Chunks deeper than scan->floor lie
+ * beyond the prefix and always match. */
 static bool store_scan_within(const struct store_scan *scan, size_t depth, struct slice piece)
 {
     const size_t entered_bytes = scan->floor * STORE_KEY_INLINE_BYTES;

@@ -8,13 +8,14 @@
 
 #include "kv/util/hash.h"
 
-/* A slot holds all waiters for one key, or one key prefix, of a topic. A slot stays in the hash
- * table as long as it has waiters. A changed key is looked up once as a key, and once as a prefix
- * for each prefix length that has waiters.
+/* A slot holds all waiters for one key, or for one key prefix, of a topic. A slot stays in the hash
+ * table as long as it has waiters. When a key changes, the table is searched for the key itself and
+ * then for its prefixes. Only prefix lengths that have waiters are tried.
  *
- * A wake-up first moves all affected waiters to the `waking` list and then calls them. A waiter
- * that a callback adds goes into the table instead of that list, so no waiter is called twice.
- * Removal works on both the table and the list, so a callback may remove any waiter. */
+ * A wake-up first moves all affected waiters to the `waking` list and then calls them. If a
+ * callback adds a waiter, the waiter goes into the table and not into that list, so no waiter is
+ * called twice. watch_remove works on both the table and the list, so a callback may remove any
+ * waiter. */
 
 enum { WATCH_BUCKETS_MIN = 64 }; /* Must be a power of two. */
 
@@ -34,7 +35,7 @@ struct watch_slot {
     char key[];
 };
 
-/* A prefix length, and the number of a topic's slots whose prefix has that length. */
+/* A prefix length, and how many of a topic's slots have a prefix of that length. */
 struct watch_length {
     size_t size;
     size_t slot_count;
@@ -377,8 +378,8 @@ static void watch_table_wake_key(struct watch_table *table, enum store_topic top
         hash = hash_bytes(hash, key.data + hashed, size - hashed);
         hashed = size;
         watch_table_wake_slot(table, hash, topic, true, slice_from(key.data, size));
-        /* Waking the last slot of a length removes that length from the array. In that case index i
-         * already refers to the next length. */
+        /* If the woken slot was the last one with this prefix length, the length has been removed
+         * from the array. Index i then already refers to the next length. */
         if (i < lengths->count && lengths->items[i].size == size) {
             i++;
         }

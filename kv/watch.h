@@ -16,8 +16,8 @@ struct watch_table;
 /* A waiter. Initialize it to zero and set on_wake. It must not move in memory while it waits. */
 struct watch {
     /* Called once per wake-up, after the waiter has been removed from the table. The callback may
-     * remove any other waiter. It may also add this waiter again, which does not cause a second
-     * call in the same wake-up. */
+     * remove any other waiter. It may also add this waiter again; the waiter is not called a second
+     * time in the same wake-up. */
     void (*on_wake)(struct watch *watch);
     /* Private to the table. */
     struct watch *next, *previous;
@@ -44,7 +44,7 @@ void watch_remove(struct watch_table *table, struct watch *watch);
 /* Wakes each waiter that matches a change recorded in `committed` (see store_note). A waiter is
  * called once even if several changes match. Cannot fail. */
 void watch_table_wake(struct watch_table *table, const struct store_txn *committed);
-/* Wakes every waiter, for use after the whole state has been replaced. Cannot fail. */
+/* Wakes every waiter. Call it after the whole state has been replaced. Cannot fail. */
 void watch_table_wake_all(struct watch_table *table);
 /* Returns the number of waiters, including those whose callback is about to run. */
 size_t watch_table_count(const struct watch_table *table);

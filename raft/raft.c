@@ -1,4 +1,5 @@
-/* Creates the Raft core, runs its steps, and maintains the persistent state and the update. */
+/* Creates the Raft core and runs its steps. This file also maintains the persistent state, and
+ * builds the struct raft_update that each step returns. */
 
 #include "raft/raft.h"
 
@@ -10,8 +11,8 @@
 
 enum {
     RAFT_ENTRIES_INITIAL = 64,
-    /* Messages that one step can produce in addition to pipelined append requests: a heartbeat and
-     * a vote request per peer, plus responses. */
+    /* Number of messages that one step can produce, not counting pipelined append requests. Each
+     * peer can get a heartbeat and a vote request, and there can be a few responses. */
     RAFT_MESSAGES_BESIDES = 2 * RAFT_SERVERS_MAX + 8,
 };
 
@@ -102,9 +103,9 @@ static bool raft_is_only_voter(const struct raft *raft,
 }
 
 /* Returns true if this server can elect itself immediately, because it is the only voter and no
- * other server can hold a lease. The exception is a leader that removes itself from a cluster of
- * two: it keeps leading, with a lease that depends on this server, until it learns that the change
- * is committed. */
+ * other server can hold a lease. Another server can still hold one if it was the leader of a
+ * two-server cluster and removed itself. That leader keeps leading until it learns that its removal
+ * is committed, and its lease depends on this server. */
 static bool raft_is_alone(const struct raft *raft)
 {
     return raft_is_only_voter(raft, &raft->configuration) &&
@@ -160,8 +161,8 @@ int raft_new(const struct raft_options *options, const struct raft_state *state,
         goto fail;
     }
     raft->refuse_until_ms = now_ms + options->election_ms;
-    /* In term 0 there is no established leader to protect from disruption, and no lease lasts
-     * longer than the guard. */
+    /* A shorter wait is enough in term 0. There is no established leader to protect from
+     * disruption, and no lease lasts longer than lease_guard_ms. */
     if (raft->term == 0) {
         raft->refuse_until_ms = now_ms + raft->options.lease_guard_ms;
     }
@@ -245,8 +246,9 @@ void raft_entries_truncate(struct raft *raft, raft_index from)
         raft->configuration_changed = true;
         memset(&raft->configuration_before, 0, sizeof(raft->configuration_before));
     }
-    /* Pending writes may contain the dropped entries. Their completion must not mark the new
-     * entries at the same indexes as durable, so cap their end_index. */
+    /* Pending writes may contain the dropped entries. When such a write completes, new entries at
+     * the same indexes must not count as durable. Therefore cap the end_index of each pending
+     * write. */
     if (raft->durable_index >= from) {
         raft->durable_index = from - 1;
     }
@@ -258,7 +260,8 @@ void raft_entries_truncate(struct raft *raft, raft_index from)
     }
 }
 
-/* Registers a write for this step's changes. Returns its sequence, or 0 if nothing changed. */
+/* Registers a disk write for this step's changes. Returns the write's sequence number, or 0 if
+ * nothing changed. */
 static uint64_t raft_write_add(struct raft *raft)
 {
     if (!raft->hard_state_changed && raft->entry_count == 0 && raft->reset_index == 0) {
@@ -270,8 +273,8 @@ static uint64_t raft_write_add(struct raft *raft)
         raft->hard_state_sequence = raft->sequence;
     }
     if (raft->entry_count > 0) {
-        /* If the ring is full, overwrite the newest slot. The entries in that slot then count as
-         * durable slightly later than they really are. */
+        /* If the ring buffer is full, merge this write into the newest pending one. That write's
+         * entries are then reported as durable slightly later than necessary. */
         if (raft->write_count < RAFT_WRITES_MAX) {
             raft->write_count++;
         }
@@ -319,7 +322,8 @@ uint64_t raft_quorum_value(uint64_t *values, size_t count)
     assert(count > 0);
     assert(count <= RAFT_SERVERS_MAX);
 
-    /* After a descending sort, a majority of the values are at least as large as the median. */
+    /* Sort in descending order. A majority of the values are then at least as large as the middle
+     * one. */
     for (size_t i = 1; i < count; i++) {
         const uint64_t value = values[i];
         size_t at = i;
@@ -379,10 +383,13 @@ static int raft_propose_check_types(const struct raft_event *event)
     return RAFT_OK;
 }
 
-/* Validates a proposed configuration change. The quorums of two configurations overlap only if they
- * differ in at most one server, so only one change may be uncommitted at a time. The leader must
- * also commit an entry of its own term first. Otherwise leaders of two terms could each change the
- * same old configuration without learning of the other's change (4.1 and its erratum of 2015). */
+/* Validates a proposed configuration change. The quorums of two configurations are guaranteed to
+ * overlap only if the configurations differ in at most one server. Therefore only one change may be
+ * uncommitted at a time.
+ *
+ * The leader must also commit an entry of its own term first. Otherwise the leaders of two terms
+ * could each change the same old configuration without learning of the other's change (4.1 and its
+ * erratum of 2015). */
 static int raft_change_check(const struct raft *raft, const struct raft_entry *entry)
 {
     struct raft_configuration configuration;
@@ -534,8 +541,8 @@ static void raft_handle(struct raft *raft, const struct raft_event *event)
     }
 }
 
-/* Handles expired timers. This runs after the event, so that a message that was queued while the
- * process was paused takes effect before the timeout does. */
+/* Handles expired timers. This runs after the event has been handled. A message that arrived while
+ * the process was paused therefore takes effect before the timeout does. */
 static void raft_timers(struct raft *raft)
 {
     if (raft->role == RAFT_LEADER) {
@@ -559,7 +566,8 @@ static void raft_flush(struct raft *raft)
         raft_reads_start_round(raft);
         raft_replication_flush(raft);
         raft_transfer_flush(raft);
-        raft_reads_release(raft); /* A single voter acknowledges its new round immediately. */
+        /* If this is the only voter, the round that just started is already confirmed. */
+        raft_reads_release(raft);
         raft_transfer_removed(raft);
     }
 }

@@ -62,7 +62,7 @@ enum {
     RAFT_READS_MAX = 1024,          /* waiting reads; further reads get RAFT_EBUSY */
 };
 
-/* A call that returns an error has changed nothing. */
+/* Error codes. A call that returns an error leaves the core unchanged. */
 enum raft_error {
     RAFT_OK = 0,
     RAFT_ENOMEM = -1,
@@ -70,8 +70,8 @@ enum raft_error {
     RAFT_EBUSY = -3,      /* too many uncommitted entries or waiting reads */
     RAFT_EINVAL = -4,     /* the event or other input is invalid */
     RAFT_ETRANSFER = -5,  /* a leadership transfer is in progress; retry soon */
-    /* The previous configuration change is not committed yet, or no entry of the current term is.
-     * Retry soon. */
+    /* The previous configuration change is not committed yet, or the leader has not yet committed
+     * an entry of its own term. Retry soon. */
     RAFT_ECHANGE = -6,
     RAFT_ESTALE = -7, /* the snapshot is no longer needed */
 };
@@ -101,7 +101,8 @@ struct raft_server {
     char info[RAFT_SERVER_INFO_BYTES_MAX];
 };
 
-/* The servers, sorted by id. `index` is the log entry that holds the configuration, or 0. */
+/* The servers of a cluster, sorted by id. `index` is the index of the log entry that holds this
+ * configuration, or 0. */
 struct raft_configuration {
     raft_index index;
     size_t count;
@@ -125,10 +126,11 @@ enum raft_message_type {
     RAFT_VOTE_RESPONSE,
     RAFT_APPEND_REQUEST, /* a request without entries is a heartbeat */
     RAFT_APPEND_RESPONSE,
-    /* The leader asks a follower that has all its entries to start an election now (3.10). */
+    /* The leader asks a follower to start an election now (3.10). The follower must have all of the
+     * leader's entries. */
     RAFT_TIMEOUT_NOW,
-    /* The leader asks a follower to fetch its snapshot, because the entries that the follower needs
-     * are no longer in the leader's log. */
+    /* The leader asks a follower to fetch the leader's snapshot, because the entries that the
+     * follower needs are no longer in the leader's log. */
     RAFT_SNAPSHOT_REQUEST,
     RAFT_MESSAGE_TYPE_LAST = RAFT_SNAPSHOT_REQUEST,
 };
@@ -153,16 +155,18 @@ struct raft_message {
     raft_term prev_term;
     raft_index commit_index;
     size_t entry_count; /* entries prev_index+1 .. prev_index+entry_count */
-    /* The leader's round number (see raft_read.c), in append requests, snapshot requests and
-     * TIMEOUT_NOW. An append response echoes it, which confirms leadership for the lease and
-     * ReadIndex even if the logs do not match. An append request with round 0 and no entries only
-     * announces the commit index and gets no response. */
+    /* The leader's round number, a counter that tells which request a response belongs to (see
+     * raft_read.c). It is set in append requests, snapshot requests and TIMEOUT_NOW. An append
+     * response echoes the number. That confirms leadership for the lease and for ReadIndex, even if
+     * the logs do not match. An append request with round 0 and no entries only announces the
+     * commit index, and gets no response. */
     uint64_t round;
     /* Responses: the vote was granted, or the append request matched the log. */
     bool granted;
-    /* Append responses. If granted, the follower's log is durable and equal to the leader's up to
-     * match_index. Otherwise match_index is the prev_index that did not match, and the leader
-     * should retry at or before the follower's entry hint_index, whose term is hint_term. */
+    /* Append responses. If `granted` is true, the follower's log is durable and equals the leader's
+     * log up to match_index. Otherwise match_index is the prev_index that did not match. The leader
+     * should then retry at or before hint_index. hint_term is the term of the follower's entry at
+     * hint_index. */
     raft_index match_index;
     raft_index hint_index;
     raft_term hint_term;
@@ -170,8 +174,8 @@ struct raft_message {
 
 enum raft_event_type {
     RAFT_EVENT_TICK = 1, /* time has passed */
-    /* A message arrived. Uses `message` and, for an append request, `entries` and `entry_count`,
-     * which must equal message->entry_count. */
+    /* A message arrived. The event's `message` field is used. An append request also uses `entries`
+     * and `entry_count`, and `entry_count` must equal message->entry_count. */
     RAFT_EVENT_MESSAGE,
     RAFT_EVENT_PERSISTED, /* write `sequence` and all earlier writes are durable */
     /* Appends `entries` to the leader's log. The core reads their type, data and size, assigns
@@ -191,18 +195,19 @@ enum raft_event_type {
     /* Requests a read. Uses `read_token` and `read_quorum`. On a server that is not the leader,
      * update->reads reports RAFT_ENOTLEADER. Error: RAFT_EBUSY. */
     RAFT_EVENT_READ,
-    /* The connection to `peer` was reset, refused or closed unexpectedly, which suggests that its
-     * process has died. If `peer` is the known leader, this server starts an election as soon as
-     * lease_guard_ms allows instead of waiting for election_ms. Any later message from the leader
-     * cancels this, so deliver the messages already received on the connection first. Repeated or
-     * mistaken events are harmless. */
+    /* The connection to `peer` was reset, refused or closed unexpectedly, which suggests that the
+     * peer's process has died. If `peer` is the known leader, this server does not wait for
+     * election_ms, but starts an election as soon as lease_guard_ms allows. Any later message from
+     * the leader cancels the early election. The caller must therefore deliver the messages already
+     * received on the connection before this event. Repeated or mistaken events are harmless. */
     RAFT_EVENT_PEER_LOST,
     /* Transfers leadership to the voter `peer`. If `peer` is 0, the core chooses among the voters
-     * that respond, need no snapshot and are not in `avoid`; it prefers the longest log, then the
-     * most recent response. The transfer lasts at most election_ms (see update->role and
-     * raft_transfer_target), and proposals fail with RAFT_ETRANSFER meanwhile. Errors:
-     * RAFT_ENOTLEADER; RAFT_EINVAL if there is no such voter; RAFT_ETRANSFER if a transfer to
-     * another server is in progress. */
+     * that respond, need no snapshot and are not in `avoid`. It prefers the longest log, and then
+     * the most recent response.
+     *
+     * The transfer lasts at most election_ms (see update->role and raft_transfer_target). During
+     * the transfer, proposals fail with RAFT_ETRANSFER. Errors: RAFT_ENOTLEADER; RAFT_EINVAL if
+     * there is no such voter; RAFT_ETRANSFER if a transfer to another server is in progress. */
     RAFT_EVENT_TRANSFER,
     /* `snapshot` is durable and has replaced this server's state. The log now begins after the
      * snapshot; later entries are kept if the log matches the snapshot. Call raft_snapshot_wanted()
@@ -250,8 +255,8 @@ struct raft_update {
     bool hard_state_changed; /* term and vote must be stored with this write */
     raft_term term;
     raft_id vote;
-    /* If not 0, drop the whole log first and restart it after this index, whose entry has the term
-     * reset_term. truncate_from is 0 in that case. */
+    /* If not 0, first drop the whole log, and continue it after this index. reset_term is the term
+     * of the entry at this index. truncate_from is 0 whenever this field is set. */
     raft_index reset_index;
     raft_term reset_term;
     raft_index truncate_from; /* if not 0, first drop the entries from this index on */
@@ -274,7 +279,8 @@ struct raft_update {
      * or installed with a snapshot. */
     bool configuration_changed;
 
-    /* If not 0, fetch this server's snapshot. Its index must be at least snapshot_index. */
+    /* If not 0, the id of the server whose snapshot the caller must fetch. The snapshot's index
+     * must be at least snapshot_index. */
     raft_id snapshot_from;
     raft_index snapshot_index;
 
@@ -287,13 +293,17 @@ struct raft_options {
     uint64_t seed;         /* seed for the random election timeouts */
     uint32_t election_ms;  /* election timeouts are drawn from [election_ms, 2 * election_ms) */
     uint32_t heartbeat_ms; /* interval between heartbeats */
-    /* how long the leader may serve reads after starting a round that a quorum acknowledges */
+    /* How long the leader may serve reads without contacting the followers. The time counts from
+     * the sending of the last requests that a quorum acknowledged. */
     uint32_t lease_ms;
-    /* How long after its last contact with the leader a voter still refuses elections once the
-     * connection is lost (RAFT_EVENT_PEER_LOST). It must exceed lease_ms by the possible clock
-     * drift between two servers over that time, and must be the same on all servers. This wait
-     * dominates the failover time, so a lease of one or two heartbeats gives fast failovers; a read
-     * after the lease has expired costs only one round trip. 0 selects 1.1 * lease_ms + 2. */
+    /* How long a voter still refuses elections after it has lost the connection to the leader
+     * (RAFT_EVENT_PEER_LOST). The time counts from the last contact with the leader. It must exceed
+     * lease_ms by the possible clock drift between two servers, and must be the same on all
+     * servers. 0 selects 1.1 * lease_ms + 2.
+     *
+     * This wait makes up most of the failover time, so a lease of one or two heartbeats gives fast
+     * failovers. A short lease is cheap: a read after the lease has expired costs only one round
+     * trip. */
     uint32_t lease_guard_ms;
     /* Maximum random delay before a server that lost its connection to the leader starts an
      * election. It should cover a few disk syncs. 0 selects election_ms / 20 + 1. */
@@ -304,10 +314,10 @@ struct raft_options {
     size_t append_bytes_max; /* payload bytes in one append request */
     size_t inflight_max;     /* unacknowledged append requests per follower */
     size_t uncommitted_max;  /* uncommitted entries; further proposals get RAFT_EBUSY */
-    /* Returns the highest index in first..last such that the payloads from `first` up to it fit in
-     * `bytes_max`, but at least `first`. The core needs this callback because it stores no
-     * payloads. The result must depend only on the log. The caller has received all of these
-     * entries in earlier updates. */
+    /* Limits the size of an append request. Returns the highest index in first..last for which the
+     * payloads from `first` to that index fit in `bytes_max`. The result is at least `first`, and
+     * must depend only on the log. The core needs this callback because it stores no payloads.
+     * Earlier updates have passed all entries in first..last to the caller. */
     raft_index (*batch_end)(void *context, raft_index first, raft_index last, size_t bytes_max);
     void *context;
 };
@@ -328,9 +338,9 @@ struct raft_state {
     size_t run_count;
     raft_term prev_term;     /* term of entry first_index - 1; 0 if nothing was compacted */
     raft_index commit_index; /* an index known to be committed, such as the applied index, or 0 */
-    /* The last configuration in the log, whether or not it is committed, and the one that it
-     * replaced. Use the snapshot's configuration where the log has none. Both must have their index
-     * set, and either is NULL if it does not exist. */
+    /* The last configuration in the log, committed or not, and the configuration before it. If the
+     * log lacks one of them, use the snapshot's configuration. Both must have their `index` set. A
+     * pointer is NULL if that configuration does not exist. */
     const struct raft_configuration *configuration;
     const struct raft_configuration *configuration_before;
 };
@@ -369,9 +379,9 @@ int raft_step(struct raft *raft, const struct raft_event *event, struct raft_upd
 int raft_compact(struct raft *raft, raft_index index);
 
 /* Returns true if the core would accept a snapshot whose last entry has `index` and `term`. The
- * snapshot must be ahead of the commit index and consistent with the entries from the current
- * leader, and this server must not be the leader. Otherwise RAFT_EVENT_SNAPSHOT_INSTALLED would
- * fail with RAFT_ESTALE. */
+ * snapshot must be ahead of the commit index, and must not conflict with entries received from the
+ * current leader. A leader accepts no snapshot. If the result is false,
+ * RAFT_EVENT_SNAPSHOT_INSTALLED would fail with RAFT_ESTALE. */
 bool raft_snapshot_wanted(const struct raft *raft, raft_index index, raft_term term);
 
 /* --- accessors: none of these can fail --- */
@@ -389,8 +399,8 @@ raft_index raft_last_index(const struct raft *raft);
 raft_term raft_last_term(const struct raft *raft);
 /* Returns the index up to which the log is durable on this server. */
 raft_index raft_durable_index(const struct raft *raft);
-/* Returns the term of the entry at `index`, or 0 if it is not in the log. The entry just before the
- * log's first one also has a known term. */
+/* Returns the term of the entry at `index`, or 0 if the entry is not in the log. The term of the
+ * entry at raft_first_index() - 1 is also known. */
 raft_term raft_term_at(const struct raft *raft, raft_index index);
 /* Returns the latest configuration, whether or not it is committed. Its count is 0 if there is none
  * yet. The result belongs to the core, and the next step may change it. */

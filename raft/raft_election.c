@@ -28,18 +28,20 @@ void raft_election_timer_start(struct raft *raft)
     raft->election_timeout_ms = shortest_ms + raft_random(raft) % shortest_ms;
     raft->election_due_ms = raft->now_ms + raft->election_timeout_ms;
     if (raft_in_hurry(raft)) {
-        /* Retry soon: the other voters' guards may have expired slightly later than this server's,
-         * or the votes may have been split. Fast retries are limited in time, because on slow disks
-         * no election can finish this quickly. */
+        /* Retry soon. The votes may have been split, or the other voters may have refused because
+         * their lease_guard_ms ended slightly later than this server's. Fast retries stop after a
+         * while, because on slow disks no election can finish this quickly. */
         const uint64_t spread_ms = raft->options.lost_spread_ms;
         raft->election_due_ms = raft->now_ms + spread_ms + raft_random(raft) % spread_ms;
     }
 }
 
-/* Returns true if this server may start an election. A server that the latest configuration removes
- * or demotes still campaigns, without counting its own vote, until that change is committed. It may
- * be the only server with that entry. The others then need its vote, which it would refuse because
- * its log is ahead of theirs (4.2.2). */
+/* Returns true if this server may start an election.
+ *
+ * A server that the latest configuration removes or demotes still campaigns until that change is
+ * committed, but does not count its own vote. The reason is that it may be the only server with the
+ * configuration entry. The other servers then need its vote, but cannot get it, because their logs
+ * are shorter (4.2.2). */
 static bool raft_may_campaign(const struct raft *raft)
 {
     const bool voter = raft_configuration_is_voter(&raft->configuration, raft->options.id);
@@ -97,9 +99,9 @@ static void raft_become_candidate(struct raft *raft)
     raft->role = RAFT_CANDIDATE;
     raft->leader = 0;
     memset(raft->votes, 0, sizeof(raft->votes));
-    /* Request votes only after this server's own vote is durable. Otherwise it could crash, restart
-     * without its vote and its newest entries, and collect votes that were granted on the basis of
-     * those entries. */
+    /* Request votes only after this server's own vote is durable. Otherwise the server could crash
+     * and restart without its vote and its newest entries. It could then collect votes that were
+     * granted on the basis of those lost entries. */
     raft->vote_requests_due = true;
     raft_election_timer_start(raft);
 }
@@ -226,7 +228,8 @@ void raft_leader_lost(struct raft *raft, raft_id peer)
     }
 }
 
-/* The election restriction: the candidate's log must be at least as up to date (3.6.1). */
+/* Returns true if the candidate's log is at least as up to date as this server's log (the election
+ * restriction, 3.6.1). */
 static bool raft_up_to_date(const struct raft *raft, const struct raft_message *message)
 {
     const raft_term last_term = raft_log_last_term(&raft->log);
@@ -327,10 +330,10 @@ void raft_vote_response(struct raft *raft, const struct raft_message *message)
 
 void raft_timeout_now(struct raft *raft, const struct raft_message *message)
 {
-    /* Accept the request only from the current leader, and only if no newer round has arrived,
-     * since the request may be delayed and the transfer already abandoned. Accepting a stale
-     * request costs an election but is safe, because a leader gives up its lease when it sends
-     * TIMEOUT_NOW. */
+    /* Accept TIMEOUT_NOW only from the current leader, and only if no newer message has arrived
+     * from it. The request may have been delayed, and the transfer already abandoned. Accepting a
+     * stale request would cause a needless election. It would still be safe, because a leader gives
+     * up its lease when it sends TIMEOUT_NOW. */
     if (message->term != raft->term || raft->role != RAFT_FOLLOWER ||
         raft->leader != message->from || message->round < raft->leader_round ||
         !raft_may_campaign(raft)) {

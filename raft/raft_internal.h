@@ -16,19 +16,20 @@
 #include "raft/raft.h"
 
 enum {
-    /* Pending disk writes that are tracked individually. Further ones merge into the newest. */
+    /* Maximum number of pending disk writes that are tracked separately. Further writes are merged
+     * into the newest one. */
     RAFT_WRITES_MAX = 256,
-    /* Number of recent rounds whose start time the leader remembers. At most one round starts per
-     * millisecond, plus one per read. */
+    /* Number of recent rounds (see raft_read.c) whose start time the leader remembers. At most one
+     * round starts per millisecond, plus one per read. */
     RAFT_ROUNDS_MAX = 1024,
 };
 
 /* The highest valid term. No cluster can reach it, and it keeps arithmetic on values from messages
  * from overflowing. It must not exceed the limit in wal_recover.c. */
 static const raft_term RAFT_TERM_MAX = UINT64_MAX / 4;
-/* A message whose term is further ahead than this is rejected. One election per millisecond would
- * take 49 days to cover the distance. Without the limit, one message could push a server to
- * RAFT_TERM_MAX, after which no election is possible. */
+/* A message is rejected if its term exceeds the current term by more than this. Even at one
+ * election per millisecond, such a gap would take 49 days to arise. Without the limit, one message
+ * could push a server to RAFT_TERM_MAX, and no further election would be possible. */
 static const raft_term RAFT_TERM_JUMP_MAX = (raft_term)1 << 32;
 /* The highest valid log index. It keeps index arithmetic from overflowing. */
 static const raft_index RAFT_INDEX_MAX = UINT64_MAX / 4;
@@ -50,17 +51,21 @@ struct raft_log {
 /* Copies the recovered state. Returns RAFT_ENOMEM, or RAFT_EINVAL if it is inconsistent. */
 int raft_log_init(struct raft_log *log, const struct raft_state *state);
 void raft_log_deinit(struct raft_log *log);
-/* Reserves `count` more runs, so that raft_log_append cannot fail. May return RAFT_ENOMEM. */
+/* Reserves memory for `count` more runs of equal terms, so that raft_log_append cannot fail. May
+ * return RAFT_ENOMEM. */
 int raft_log_reserve(struct raft_log *log, size_t count);
-/* Appends one entry. A run must be reserved, and `term` must be at least the last entry's. */
+/* Appends one entry. The caller must have called raft_log_reserve. `term` must not be lower than
+ * the last entry's term. */
 void raft_log_append(struct raft_log *log, raft_term term);
-/* Drops the entries up to `index`, which must be in the log. Its term becomes prev_term. */
+/* Drops the entries up to `index`, which must be in the log. The term of entry `index` becomes
+ * prev_term. */
 void raft_log_compact(struct raft_log *log, raft_index index);
 /* Drops all entries and restarts the log after `index`. */
 void raft_log_reset(struct raft_log *log, raft_index index, raft_term term);
 /* Drops entries at and after `from`. */
 void raft_log_truncate(struct raft_log *log, raft_index from);
-/* Returns the term of an entry in the log or of entry first_index - 1, and otherwise 0. */
+/* Returns the term of the entry at `index`, which may be in the log or be first_index - 1. Returns
+ * 0 for any other index. */
 raft_term raft_log_term_at(const struct raft_log *log, raft_index index);
 raft_term raft_log_last_term(const struct raft_log *log);
 /* Returns the last index at or before `index` whose term is at most `term`. The result is never
@@ -72,7 +77,8 @@ raft_index raft_log_skip_back(const struct raft_log *log, raft_index index, raft
 /* A write that was passed to the caller and is not yet known to be durable. */
 struct raft_write {
     uint64_t sequence;
-    raft_index end_index; /* last entry that the write makes durable; 0 if there is none left */
+    /* last entry that the write makes durable; 0 if its entries were dropped */
+    raft_index end_index;
 };
 
 enum raft_peer_state {
@@ -90,20 +96,23 @@ struct raft_peer {
     raft_index match_index; /* the peer's log is durable and matches the leader's up to here */
     raft_index next_index;  /* first entry of the next request */
     raft_index told_commit_index; /* commit index in the last request sent */
-    bool probe_sent;              /* the probe was sent; heartbeats repeat it without entries */
-    bool sent;                    /* an append request was sent in this step */
-    uint64_t snapshot_due_ms;     /* when to repeat the snapshot request */
-    uint64_t acked_round;         /* newest round that the peer acknowledged in this term, or 0 */
-    uint64_t acked_sent_ms;       /* when the leader started acked_round */
-    uint64_t answered_ms;         /* time of the last response, or RAFT_NEVER_MS */
-    /* Ring buffer with the last index of each unacknowledged request. It points into inflight_pool,
-     * and the pointers are swapped when a peer moves to another slot. */
+    /* the request that probes for a match was sent; heartbeats repeat it without entries */
+    bool probe_sent;
+    bool sent;                /* an append request was sent in this step */
+    uint64_t snapshot_due_ms; /* when to repeat the snapshot request */
+    uint64_t acked_round;     /* newest round that the peer acknowledged in this term, or 0 */
+    uint64_t acked_sent_ms;   /* when the leader started acked_round */
+    uint64_t answered_ms;     /* time of the last response, or RAFT_NEVER_MS */
+    /* Ring buffer with the last index of each unacknowledged request. Its memory is part of
+     * inflight_pool. When a peer moves to another position in `peers`, the two positions swap their
+     * buffers. */
     raft_index *inflight;
     size_t inflight_first;
     size_t inflight_count;
 };
 
-/* A read that waits for its round to be acknowledged or for the first commit of the term. */
+/* A read that waits until a quorum confirms the leadership, or until the leader has committed an
+ * entry of its term. */
 struct raft_waiting_read {
     uint64_t token;
     bool quorum;
@@ -120,7 +129,8 @@ struct raft {
     raft_id vote;
     struct raft_log log;
     struct raft_configuration configuration;
-    /* Restored if the entry that holds `configuration` is truncated. */
+    /* The previous configuration. It takes effect again if the entry that holds `configuration` is
+     * truncated. */
     struct raft_configuration configuration_before;
     raft_index commit_index;
 
@@ -145,25 +155,26 @@ struct raft {
     /* Elections. */
     uint64_t election_timeout_ms;
     uint64_t election_due_ms;
-    uint64_t refuse_until_ms;     /* refuse votes until then, to protect a leader's lease */
-    bool leader_lost;             /* the connection to the last known leader was lost */
-    uint64_t hurry_until_ms;      /* after losing the leader, retry elections quickly until then */
-    bool transfer_vote;           /* the leader requested this candidacy */
-    raft_id vote_answer_to;       /* candidate to notify once the vote is durable, or 0 */
+    uint64_t refuse_until_ms; /* refuse votes until this time, to protect a leader's lease */
+    bool leader_lost;         /* the connection to the last known leader was lost */
+    uint64_t hurry_until_ms;  /* after losing the leader, retry elections quickly until this time */
+    bool transfer_vote;       /* the leader requested this candidacy */
+    raft_id vote_answer_to;   /* candidate to notify once the vote is durable, or 0 */
     bool votes[RAFT_SERVERS_MAX]; /* votes received, by position in the configuration */
 
     /* Follower. */
     uint64_t contact_ms;       /* time of the last message from a leader, or RAFT_NEVER_MS */
     raft_index verified_index; /* the log matches the current leader's up to here */
-    raft_index acked_index; /* only a match index above this one triggers a new acknowledgement */
-    uint64_t leader_round;  /* newest round received from the current leader */
+    /* a new acknowledgement is sent once the match index exceeds this value */
+    raft_index acked_index;
+    uint64_t leader_round; /* newest round received from the current leader */
 
     /* Leader. */
     struct raft_peer peers[RAFT_SERVERS_MAX];
     size_t peer_count;
     raft_index *inflight_pool;
     raft_index own_term_index; /* index of the no-op entry that began this leader's term */
-    uint64_t quorum_since_ms;  /* check-quorum counts from this time at the earliest */
+    uint64_t quorum_since_ms; /* check-quorum treats every voter as having responded at this time */
     uint64_t heartbeat_due_ms;
     uint64_t round;
     uint64_t round_started_ms[RAFT_ROUNDS_MAX]; /* indexed by round % RAFT_ROUNDS_MAX */
@@ -250,8 +261,8 @@ void raft_become_leader(struct raft *raft);
 void raft_peers_update(struct raft *raft);
 /* Updates the leader's peers after its log was compacted. */
 void raft_peers_compacted(struct raft *raft);
-/* Follows the sender of an append or snapshot request. If the request is from an earlier term,
- * rejects it instead and returns false. */
+/* Makes this server a follower of the sender of an append or snapshot request. If the request is
+ * from an earlier term, rejects the request instead and returns false. */
 bool raft_leader_follow(struct raft *raft, const struct raft_message *message);
 /* Returns RAFT_EINVAL for a request that no correct server would send. Changes nothing. */
 int raft_append_request_check(const struct raft *raft, const struct raft_event *event);
@@ -271,16 +282,17 @@ void raft_transfer(struct raft *raft, const struct raft_event *event);
 void raft_transfer_timer(struct raft *raft);
 /* Steps down if this leader is not a voter in the committed configuration. */
 void raft_transfer_removed(struct raft *raft);
-/* Sends TIMEOUT_NOW to the target once it has all entries. */
+/* Sends TIMEOUT_NOW to the designated new leader once that server has all entries. */
 void raft_transfer_flush(struct raft *raft);
 
 /* --- raft_read.c: rounds, lease, check-quorum, reads --- */
 
-/* Returns the round for a message sent now. Starts a new round if the clock has advanced. */
+/* Returns the round number for a message that is sent now (see raft_read.c). Starts a new round if
+ * the clock has advanced. */
 uint64_t raft_round_now(struct raft *raft);
 void raft_round_acknowledged(struct raft *raft, struct raft_peer *peer, uint64_t round);
-/* Returns when the leader must step down if it gets no further responses, or RAFT_NEVER_MS if it is
- * the only voter. */
+/* Returns the time at which the leader must step down unless it gets further responses. Returns
+ * RAFT_NEVER_MS if the leader is the only voter. */
 uint64_t raft_check_quorum_due_ms(const struct raft *raft);
 void raft_read(struct raft *raft, uint64_t token, bool quorum);
 /* Completes the waiting reads that are now safe to serve. */

@@ -72,9 +72,9 @@ static uint64_t raft_round_quorum(const struct raft *raft)
     return raft_quorum_value(rounds, count);
 }
 
-/* Returns one plus the start time of the newest round that a quorum has acknowledged. The leader
- * counts as having acknowledged at `now_ms`. A voter that has acknowledged nothing in this term
- * contributes `none_ms`. */
+/* Finds the newest round that a quorum has acknowledged, and returns its start time plus 1. The
+ * leader's own acknowledgement counts as a round that started at `now_ms`. For a voter that has
+ * acknowledged nothing in this term, `none_ms` is used as that voter's result. */
 static uint64_t raft_round_quorum_sent(const struct raft *raft, uint64_t now_ms, uint64_t none_ms)
 {
     uint64_t sent[RAFT_SERVERS_MAX];
@@ -135,9 +135,9 @@ void raft_read(struct raft *raft, uint64_t token, bool quorum)
         return;
     }
     assert(raft->waiting_count < RAFT_READS_MAX);
-    /* Wait for the next round, even if the current one started in this millisecond. Its requests
-     * may have been sent before the read arrived, so their responses prove nothing for this
-     * read. */
+    /* Wait for the next round, even if the current round started in this millisecond. The current
+     * round's requests may have been sent before the read arrived, so their responses prove nothing
+     * for this read. */
     raft->waiting[raft->waiting_count++] =
         (struct raft_waiting_read){.token = token, .quorum = quorum, .round = raft->round + 1};
 }
@@ -172,8 +172,8 @@ void raft_reads_start_round(struct raft *raft)
     if (raft->waiting_count == 0 || raft->waiting[raft->waiting_count - 1].round <= raft->round) {
         return;
     }
-    /* Only one read round is in flight at a time, and reads that arrive meanwhile share the next
-     * one. If the round is lost, the next heartbeat's round serves all of them. */
+    /* Only one round for reads is in flight at a time. Reads that arrive meanwhile share the next
+     * round. If a round's messages are lost, the next heartbeat confirms all waiting reads. */
     if (raft->read_round <= raft_round_quorum(raft) || raft->read_round < raft->waiting[0].round) {
         raft_round_start(raft);
         raft->read_round = raft->round;

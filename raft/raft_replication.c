@@ -8,8 +8,8 @@
 
 /* --- follower --- */
 
-/* Returns true if the log contains the request's previous entry. A compacted entry always matches,
- * because it was committed and so every leader has it. */
+/* Returns true if the log has an entry with the request's prev_index and prev_term. A compacted
+ * entry always matches, because it was committed and so every leader has it. */
 static bool raft_prev_matches(const struct raft *raft, const struct raft_message *message)
 {
     if (message->prev_index + 1 < raft->log.first_index) {
@@ -19,9 +19,9 @@ static bool raft_prev_matches(const struct raft *raft, const struct raft_message
            raft_log_term_at(&raft->log, message->prev_index) == message->prev_term;
 }
 
-/* Returns how many of the request's leading entries are already in the log. The entry just before
- * the log's first one is compared too, because a mismatch there could introduce decreasing
- * terms. */
+/* Returns how many entries at the start of the request are already in the log. Compacted entries
+ * count as present, except that the term of the last compacted entry is still compared. A mismatch
+ * at that entry could make the terms in the log decrease. */
 static size_t raft_entries_known(const struct raft *raft, const struct raft_event *event)
 {
     size_t known = 0;
@@ -96,8 +96,8 @@ int raft_append_request_check(const struct raft *raft, const struct raft_event *
     if (known == event->entry_count || event->entries[known].index > raft->log.last_index) {
         return RAFT_OK;
     }
-    /* The logs conflict. Only the newer of two configurations can be uncommitted (4.1), so the
-     * older one must not be truncated. */
+    /* The logs conflict. Of the last two configurations, only the newer one can be uncommitted
+     * (4.1). The older one must therefore not be truncated. */
     const raft_index conflict_index = event->entries[known].index;
     if (conflict_index <= certain_index || conflict_index <= raft->configuration_before.index) {
         return RAFT_EINVAL;
@@ -112,14 +112,14 @@ static void raft_append_refuse(struct raft *raft, const struct raft_message *mes
 
     answer->granted = false;
     if (message->term < raft->term) {
-        /* Send only the term. Do not echo the round: the sender may also lead the later term that
-         * this response carries, and would count the old round as an acknowledgement in that
-         * term. */
+        /* Send only the term, and do not echo the round number. The sender may have become the
+         * leader of this response's later term. It would then mistake the old round number for an
+         * acknowledgement in that term. */
         return;
     }
     answer->round = message->round;
-    /* The hint is the last local entry whose term is at most prev_term. No entry between it and
-     * prev_index can match, so the leader can skip whole terms in one round trip (3.5). */
+    /* The hint is the last local entry whose term is at most prev_term. No entry between the hint
+     * and prev_index can match, so the leader can skip whole terms in one round trip (3.5). */
     answer->match_index = message->prev_index;
     answer->hint_index = raft_log_skip_back(&raft->log, message->prev_index, message->prev_term);
     answer->hint_term = raft_log_term_at(&raft->log, answer->hint_index);
@@ -157,8 +157,8 @@ void raft_append_request(struct raft *raft, const struct raft_event *event)
         return;
     }
 
-    /* Truncate only on a conflict. A delayed request with fewer entries says nothing about the
-     * entries that follow them. */
+    /* Truncate only on a conflict. A delayed request may end before the log does, and that does not
+     * make the later entries wrong. */
     const size_t known = raft_entries_known(raft, event);
     if (known < event->entry_count && event->entries[known].index <= raft->log.last_index) {
         raft_entries_truncate(raft, event->entries[known].index);
@@ -178,15 +178,16 @@ void raft_append_request(struct raft *raft, const struct raft_event *event)
         assert(commit_index <= raft->log.last_index);
         raft->commit_index = commit_index;
     }
-    /* New entries are acknowledged once they are durable, and heartbeats immediately. A commit
-     * notice (round 0) gets no response. */
+    /* A heartbeat is acknowledged immediately, and new entries are acknowledged once they are
+     * durable. A request that only announces the commit index (round 0) gets no response. */
     if (event->entry_count == 0 && message->round == 0) {
         return;
     }
     if (event->entry_count == 0 || end_index <= raft->durable_index) {
         raft->ack_due = true;
     } else if (raft_match_index(raft) > raft->acked_index) {
-        /* Earlier entries will be acknowledged together with these, which saves a message. */
+        /* Acknowledge the earlier entries later, together with this request's entries, to save a
+         * message. */
         raft->acked_index = raft_match_index(raft);
     }
 }
@@ -328,8 +329,8 @@ void raft_peers_compacted(struct raft *raft)
 {
     assert(raft->role == RAFT_LEADER);
 
-    /* Probe at the new start of the log. The peer may have caught up that far; if not, its
-     * rejection triggers a snapshot. */
+    /* Probe for a match at the new start of the log. The peer may have caught up that far. If it
+     * has not, it rejects the probe and then gets a snapshot. */
     for (size_t i = 0; i < raft->peer_count; i++) {
         if (raft->peers[i].next_index < raft->log.first_index &&
             raft->peers[i].state != RAFT_PEER_SNAPSHOT) {
@@ -366,14 +367,14 @@ static void raft_peer_refused(struct raft *raft, struct raft_peer *peer,
     if (peer->state == RAFT_PEER_SNAPSHOT) {
         return; /* Heartbeats cannot match until the peer has installed a snapshot. */
     }
-    /* Ignore stale rejections, which refer to an index that has matched since or to an earlier
-     * probe. */
+    /* Ignore stale rejections. A rejection is stale if its index has matched in the meantime, or if
+     * it responds to an earlier probe. */
     if (refused_index <= peer->match_index || refused_index >= peer->next_index ||
         (peer->state == RAFT_PEER_PROBE && refused_index + 1 != peer->next_index)) {
         return;
     }
-    /* Retry at the last local entry whose term is at most the hint's. This mirrors the skip in
-     * raft_append_refuse. */
+    /* Retry at the last local entry whose term is at most hint_term. The follower skips entries in
+     * the same way in raft_append_refuse. */
     raft_index try_index = raft_log_skip_back(&raft->log, message->hint_index, message->hint_term);
     if (try_index >= refused_index) {
         try_index = refused_index - 1;
@@ -397,7 +398,7 @@ static void raft_peer_refused(struct raft *raft, struct raft_peer *peer,
 int raft_append_response_check(const struct raft *raft, const struct raft_message *message)
 {
     if (raft->role != RAFT_LEADER || message->term != raft->term) {
-        return RAFT_OK; /* Only the term will be used. */
+        return RAFT_OK; /* Only the response's term will be used. */
     }
     if (message->round > raft->round || message->match_index > raft->log.last_index) {
         return RAFT_EINVAL; /* The leader never sent such a request. */
@@ -434,7 +435,8 @@ void raft_commit_advance(struct raft *raft)
     raft_index matches[RAFT_SERVERS_MAX];
     size_t count = 0;
     if (raft_configuration_is_voter(&raft->configuration, raft->options.id)) {
-        /* Like a follower, the leader counts only the entries that are on its disk (10.2). */
+        /* Like a follower, the leader counts only the entries that are durable on its own disk
+         * (10.2). */
         matches[count++] = raft->durable_index;
     }
     for (size_t i = 0; i < raft->peer_count; i++) {
@@ -515,8 +517,9 @@ static void raft_peer_probe(struct raft *raft, struct raft_peer *peer)
     if (peer->probe_sent) {
         return;
     }
-    /* The first probe includes entries, because most probes match. Heartbeats repeat it without
-     * entries until the peer responds, since the peer may be down. */
+    /* The first request that probes for a match includes entries, because most probes succeed.
+     * Until the peer responds, heartbeats repeat the probe without entries, because the peer may be
+     * down. */
     const raft_index end_index = peer->next_index <= raft->log.last_index
                                      ? raft_peer_batch_end(raft, peer)
                                      : raft->log.last_index;
@@ -568,7 +571,8 @@ void raft_replication_flush(struct raft *raft)
         if (!peer->sent && (raft->broadcast_due || tell_commit)) {
             raft_peer_send(raft, peer, peer->next_index - 1);
             if (!raft->broadcast_due) {
-                /* Send a commit notice, which needs no response. */
+                /* Round 0 marks a request that only announces the commit index and needs no
+                 * response. */
                 raft->messages[raft->message_count - 1].round = 0;
             }
         }

@@ -1,10 +1,10 @@
 /* Log compaction and snapshot installation (dissertation 5.1 to 5.3). The caller writes and
  * transfers the snapshot file.
  *
- * The leader repeatedly asks a follower in state SNAPSHOT to fetch the snapshot, and keeps sending
- * it heartbeats. The first heartbeat that matches the follower's log ends the state, whether the
- * follower installed a snapshot or delayed entries closed the gap. A lost message or an abandoned
- * fetch therefore cannot leave the follower stuck. */
+ * While a follower is in state SNAPSHOT, the leader repeatedly asks it to fetch the snapshot, and
+ * keeps sending it heartbeats. The state ends with the first heartbeat that matches the follower's
+ * log. It does not matter whether the follower installed a snapshot or received delayed entries. A
+ * lost message or an abandoned fetch therefore cannot leave the follower stuck. */
 
 #include "raft/raft_internal.h"
 
@@ -32,9 +32,9 @@ bool raft_snapshot_wanted(const struct raft *raft, raft_index index, raft_term t
         term < raft_log_term_at(&raft->log, raft->commit_index)) {
         return false;
     }
-    /* The snapshot may replace conflicting entries, unless they were verified against the current
-     * leader. If that leader has already been deposed, the new leader will request the fetch
-     * again. */
+    /* The snapshot may replace conflicting entries, unless those entries are known to match the
+     * current leader's log. If that leader has in fact been deposed, the new leader will ask for
+     * the fetch again. */
     return term > raft->term || index > raft->verified_index ||
            raft_log_term_at(&raft->log, index) == term;
 }
@@ -105,10 +105,11 @@ int raft_snapshot_installed_check(const struct raft *raft, const struct raft_sna
     return raft_snapshot_wanted(raft, snapshot->index, snapshot->term) ? RAFT_OK : RAFT_ESTALE;
 }
 
-/* Handles a snapshot that matches the log by dropping only the entries that it covers. Nothing is
- * written, because the caller trims its own log later. A configuration that is newer than the
- * snapshot stays in effect, and the snapshot's configuration becomes its rollback target unless
- * there is another one in between. */
+/* Installs a snapshot that matches the log. Only the entries that the snapshot covers are dropped.
+ * Nothing is written, because the caller trims its own log later.
+ *
+ * A configuration that is newer than the snapshot stays in effect. The snapshot's configuration
+ * then becomes configuration_before, unless that one is newer than the snapshot too. */
 static void raft_snapshot_keep_suffix(struct raft *raft, const struct raft_snapshot *snapshot)
 {
     raft_log_compact(&raft->log, snapshot->index);
@@ -123,9 +124,9 @@ static void raft_snapshot_keep_suffix(struct raft *raft, const struct raft_snaps
     }
 }
 
-/* Discards the whole log, which ends before the snapshot or conflicts with it. An uncommitted
- * configuration is discarded too, whatever its index, because its quorums might not overlap with
- * those of the cluster's real configuration. */
+/* Discards the whole log, because the log ends before the snapshot or conflicts with it. An
+ * uncommitted configuration is discarded too, even if its index is above the snapshot's. Its
+ * quorums might not overlap with the quorums of the cluster's real configuration. */
 static void raft_snapshot_reset(struct raft *raft, const struct raft_snapshot *snapshot)
 {
     raft_log_reset(&raft->log, snapshot->index, snapshot->term);
@@ -144,8 +145,9 @@ void raft_snapshot_installed(struct raft *raft, const struct raft_snapshot *snap
     assert(raft->role != RAFT_LEADER);
     assert(snapshot->index > raft->commit_index);
 
-    /* Restart the election timer in two cases. A candidate requested its votes with the old log. A
-     * non-voter has stopped its timer, but the snapshot may make it a voter. */
+    /* Restart the election timer in two cases. First, this server is a candidate, and its vote
+     * requests described the old log. Second, it is a non-voter whose timer is stopped, and the
+     * snapshot may make it a voter. */
     if (raft->role != RAFT_FOLLOWER || raft->election_due_ms == RAFT_NEVER_MS) {
         raft_become_follower(raft, raft->term, 0);
         raft_election_timer_start(raft);

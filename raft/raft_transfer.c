@@ -29,7 +29,8 @@ static bool raft_transfer_better(const struct raft_peer *peer, const struct raft
     if (peer->match_index != than->match_index) {
         return peer->match_index > than->match_index;
     }
-    /* In an idle cluster, a server that has just died has the same match_index as the others. */
+    /* Prefer the most recent response. In an idle cluster, a server that has just died has the same
+     * match_index as the others. */
     return peer->answered_ms > than->answered_ms;
 }
 
@@ -43,9 +44,10 @@ static bool raft_transfer_avoided(const struct raft_event *event, raft_id id)
     return false;
 }
 
-/* Returns the voter with the highest match_index, preferring the most recent response on a tie.
- * Skips voters that have not responded recently, that need a snapshot (which would take too long),
- * or that are in event->avoid. `event` may be NULL. Returns NULL if no voter qualifies. */
+/* Returns the best successor: the voter with the highest match_index, or on a tie the one that
+ * responded last. A voter is skipped if it has not responded recently, is in event->avoid, or needs
+ * a snapshot, which would take too long. `event` may be NULL. Returns NULL if no voter
+ * qualifies. */
 static const struct raft_peer *raft_transfer_best(const struct raft *raft,
                                                   const struct raft_event *event)
 {
@@ -98,8 +100,8 @@ void raft_transfer(struct raft *raft, const struct raft_event *event)
     if (raft->transfer_to != 0) {
         return; /* Repeating the request does not extend the deadline. */
     }
-    /* raft_transfer_check found a target, but the clock has advanced since then, so there may no
-     * longer be one. */
+    /* raft_transfer_check found a successor, but the clock has advanced since then, so that server
+     * may no longer qualify. */
     const struct raft_peer *peer = raft_transfer_choose(raft, event);
     if (peer == NULL) {
         return;
@@ -126,8 +128,8 @@ void raft_transfer_removed(struct raft *raft)
         raft_configuration_is_voter(&raft->configuration, raft->options.id)) {
         return;
     }
-    /* This step's messages tell the followers that the change is committed (4.2.2). Ask one of them
-     * to take over now instead of waiting for an election timeout. */
+    /* This step's messages tell the followers that this leader's removal is committed (4.2.2). Ask
+     * a follower to take over now, so that the cluster need not wait for an election timeout. */
     const struct raft_peer *peer = raft_transfer_best(raft, NULL);
     if (peer != NULL && peer->match_index == raft->log.last_index) {
         raft_message_add(raft, RAFT_TIMEOUT_NOW, peer->id)->round = raft_round_now(raft);
@@ -147,8 +149,8 @@ void raft_transfer_flush(struct raft *raft)
     if (peer->match_index < raft->log.last_index) {
         return;
     }
-    /* Resend with every heartbeat, because the message may be lost, and the target ignores it if a
-     * newer round arrives first. */
+    /* Resend TIMEOUT_NOW with every heartbeat. The message may be lost, and the receiver ignores it
+     * if a newer message from the leader arrives first. */
     raft_message_add(raft, RAFT_TIMEOUT_NOW, peer->id)->round = raft_round_now(raft);
     raft->transfer_send_ms = raft->now_ms + raft->options.heartbeat_ms;
     raft->lease_given_up = true;

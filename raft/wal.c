@@ -164,8 +164,9 @@ void wal_deinit(struct wal *wal)
     const int fds[] = {wal->read_fd, wal->writer.fd, wal->writer.spare_fd, wal->lock_fd,
                        wal->dir_fd};
 
-    /* The window may still point into queued or finished chunks, so release it before freeing the
-     * lists. It frees only chunks marked durable, which are on no list. */
+    /* The window of cached entries may still point into queued or finished chunks, so free the
+     * window before the chunk lists. wal_window_deinit frees only chunks that are marked durable,
+     * and those are on no list. */
     for (struct wal_chunk *chunk = shared->done.head; chunk != NULL; chunk = chunk->next) {
         assert(!chunk->durable);
     }
@@ -382,7 +383,8 @@ static struct wal_chunk *wal_write_encode(const struct wal *wal, const struct wa
     return chunk;
 }
 
-/* Evicts durable entries up to `last` while the window holds more than `bytes` bytes. */
+/* Evicts durable entries up to `last` from the cache, until the size of the cache is at most
+ * `bytes`. */
 static void wal_evict(struct wal *wal, raft_index last, size_t bytes)
 {
     struct wal_window *window = &wal->window;
@@ -393,8 +395,8 @@ static void wal_evict(struct wal *wal, raft_index last, size_t bytes)
     }
 }
 
-/* Reclaims the chunks that the writer has finished and shrinks the window to its limit. Returns
- * false if the writer has failed. */
+/* Takes back the chunks that the writer thread has written, and shrinks the cache to its limit.
+ * Returns false if the writer has failed. */
 static bool wal_collect(struct wal *wal)
 {
     (void)pthread_mutex_lock(&wal->shared.lock);
@@ -456,7 +458,8 @@ int wal_write(struct wal *wal, const struct wal_write *write)
     assert(write->truncate_from == 0 || write->truncate_from >= wal->first);
     assert(write->truncate_from <= wal->last + 1);
     assert(write->reset_index == 0 || write->truncate_from == 0);
-    /* The snapshot must be durable first, or a crash could lose both it and the entries. */
+    /* The snapshot must be durable first. Otherwise a crash could lose both the snapshot and the
+     * entries. */
     assert(write->reset_index <= wal->snapshot_index || wal->memory);
     if (!wal_collect(wal)) {
         return WAL_EIO;
@@ -473,7 +476,8 @@ int wal_write(struct wal *wal, const struct wal_write *write)
     if (chunk == NULL) {
         return WAL_ENOMEM;
     }
-    /* Publish the chunk before queueing it, because the writer may modify it from then on. */
+    /* Add the chunk's entries to the cache before queueing the chunk, because the writer thread may
+     * modify a queued chunk. */
     wal_write_publish(wal, write, chunk);
     atomic_fetch_add(&wal->shared.pending_bytes, bytes);
     (void)pthread_mutex_lock(&wal->shared.lock);
@@ -496,8 +500,8 @@ void wal_uncork(struct wal *wal)
 {
     if (wal->corked) {
         wal->corked = false;
-        /* Signal without holding the lock, so that the writer does not wake up only to block on
-         * it. */
+        /* Signal without holding the lock. Otherwise the writer would wake up and immediately block
+         * on the lock. */
         (void)pthread_cond_signal(&wal->shared.wake);
     }
 }
@@ -661,7 +665,8 @@ uint64_t wal_disk_bytes(const struct wal *wal)
 
 uint64_t wal_oldest_us(const struct wal *wal)
 {
-    /* Cast away const to take the lock, which does not change the log's visible state. */
+    /* Cast away const in order to take the lock. Locking does not change the log's visible
+     * state. */
     struct wal_shared *shared = (struct wal_shared *)(uintptr_t)&wal->shared;
 
     (void)pthread_mutex_lock(&shared->lock);

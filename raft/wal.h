@@ -9,8 +9,9 @@
  * Call all functions from one thread, the event loop. The callbacks in `struct wal_options` run on
  * the writer thread.
  *
- * A stepped log has no writer thread; the caller does the writer's work by calling wal_step. With a
- * simulated file system (wal_options.files), a stepped log is fully deterministic. */
+ * If wal_options.stepped is set, there is no writer thread, and the caller does the writer's work
+ * by calling wal_step. With a simulated file system (wal_options.files), such a log is fully
+ * deterministic. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -36,7 +37,7 @@ const char *wal_strerror(int code);
 enum {
     /* Size of an error message buffer, including the NUL. */
     WAL_ERROR_BYTES_MAX = 512,
-    /* Size of one write on disk, counting 32 bytes per record plus the payloads. */
+    /* Maximum size of one write on disk, counting the payloads plus 32 bytes per record. */
     WAL_WRITE_BYTES_MAX = 64 * 1024 * 1024,
     /* Smallest segment size. A smaller segment_bytes is raised to this. */
     WAL_SEGMENT_BYTES_MIN = 8 * 1024,
@@ -57,9 +58,9 @@ struct wal_options {
      * caller must stop the process, because the page cache cannot be trusted after a failed sync.
      * `message` is valid during the call.
      *
-     * A full disk is not fatal. The writer calls on_full with true, retries until there is space,
-     * and then calls it with false. It reports a full disk as soon as it cannot create the next
-     * spare segment, when the current segment can usually still store terms and votes.
+     * A full disk is not fatal. The writer calls on_full(true), retries until there is space, and
+     * then calls on_full(false). The disk counts as full as soon as the next segment cannot be
+     * preallocated. At that point the current segment usually still has space for terms and votes.
      *
      * Both callbacks run on the writer thread. */
     void (*on_failed)(void *context, const char *message);
@@ -69,31 +70,33 @@ struct wal_options {
     const struct wal_files *files; /* borrowed until wal_close; NULL selects wal_files_default */
     bool stepped;                  /* run without a writer thread; see wal_step */
     uint32_t full_retry_ms;        /* retry interval while the disk is full; 0 selects 500 */
-    uint32_t idle_ms; /* idle time before the last batch is marked as synced; 0 selects 100 */
+    /* idle time before a record on disk marks the last batch as synced; 0 selects 100 */
+    uint32_t idle_ms;
 };
 
 struct wal;
 
 /* Opens or creates the log and recovers its state. Recovery discards an incomplete last batch,
- * which was never acknowledged, and fails on any earlier corruption. The caller releases `*out`
- * with wal_close.
+ * because that batch was never acknowledged. Any earlier corruption is an error. The caller
+ * releases `*out` with wal_close.
  *
- * `*state` receives the recovered state, with commit_index 0. Its runs and configurations belong to
- * the log and are valid until the first wal_write.
+ * `*state` receives the recovered state, with commit_index 0. The runs and configurations in
+ * `*state` belong to the log and are valid until the first wal_write.
  *
- * Returns WAL_ENOMEM, WAL_EIO, WAL_ECORRUPT, WAL_ELOCKED, WAL_EFORMAT or WAL_EAGAIN on failure,
- * with an explanation for the operator in `message` (WAL_ERROR_BYTES_MAX bytes). */
+ * On failure, returns WAL_ENOMEM, WAL_EIO, WAL_ECORRUPT, WAL_ELOCKED, WAL_EFORMAT or WAL_EAGAIN.
+ * `message` (WAL_ERROR_BYTES_MAX bytes) then holds an explanation for the operator. */
 int wal_open(const struct wal_options *options, struct wal **out, struct raft_state *state,
              char *message);
 
-/* The changes from one Raft step that must become durable. It mirrors struct raft_update. */
+/* The changes from one Raft step that must become durable. The fields correspond to those of struct
+ * raft_update. */
 struct wal_write {
     uint64_t sequence; /* must increase with every write */
     bool hard_state_changed;
     raft_term term;
     raft_id vote;
-    /* If not 0, drop the whole log first and restart it after this index, whose entry has the term
-     * reset_term. truncate_from must be 0 in that case. See wal_reset. */
+    /* If not 0, first drop the whole log, and continue it after this index. reset_term is the term
+     * of the entry at this index. truncate_from must be 0 if this field is set. See wal_reset. */
     raft_index reset_index;
     raft_term reset_term;
     raft_index truncate_from;
@@ -103,15 +106,20 @@ struct wal_write {
 };
 
 /* Queues the write for the writer thread and makes its entries readable immediately. Never waits
- * for the disk. The entries must follow the log's last entry or begin at `truncate_from`, which
- * must not be below the first index. Both are asserted, because the Raft core guarantees them.
- * Returns WAL_ENOMEM, WAL_EINVAL, or WAL_EIO if the writer has failed; nothing is queued in these
- * cases. */
+ * for the disk.
+ *
+ * The entries must follow the log's last entry or begin at `truncate_from`. `truncate_from` must
+ * not be below the log's first index. Both conditions are asserted, because the Raft core
+ * guarantees them.
+ *
+ * Returns WAL_ENOMEM, WAL_EINVAL, or WAL_EIO if the writer has failed. Nothing is queued after an
+ * error. */
 int wal_write(struct wal *wal, const struct wal_write *write);
-/* Wakes the writer for the corked writes, which then share one sync. Cannot fail. */
+/* Wakes the writer for the writes that were queued with `corked` set, so that they share one sync.
+ * Cannot fail. */
 void wal_uncork(struct wal *wal);
-/* Reports that the entries up to `index` are applied and unlikely to be read again. They are
- * evicted from the cache until it is down to a sixteenth of cache_bytes. Cannot fail. */
+/* Reports that the entries up to `index` are applied and unlikely to be read again. The log evicts
+ * such entries until the cache is down to a sixteenth of cache_bytes. Cannot fail. */
 void wal_applied(struct wal *wal, raft_index index);
 
 /* Reads one entry from the cache or from disk. The payload belongs to the log and is valid until
@@ -131,7 +139,7 @@ raft_index wal_first_index(const struct wal *wal);
 raft_index wal_last_index(const struct wal *wal);
 /* Returns the number of bytes that are queued but not yet durable, for back-pressure. */
 size_t wal_pending_bytes(const struct wal *wal);
-/* Returns the allocated size in bytes of all segments, including the spare one. */
+/* Returns the allocated size in bytes of all segments, including the preallocated next segment. */
 uint64_t wal_disk_bytes(const struct wal *wal);
 /* Returns how many microseconds the oldest pending write has waited, or 0 if there is none. This is
  * the only way to detect a hung disk, because a blocked writer calls no callbacks. */
@@ -153,14 +161,15 @@ struct wal_stats {
 /* Copies the statistics to `*out`. May be called from any thread. */
 void wal_stats(const struct wal *wal, struct wal_stats *out);
 
-/* Returns how many bytes of an incomplete batch recovery discarded, so that the caller can log it.
- * Returns 0 after a clean shutdown. */
+/* Returns the size in bytes of the incomplete batch that was discarded during recovery, so that the
+ * caller can log it. Returns 0 after a clean shutdown. */
 uint64_t wal_cut_bytes(const struct wal *wal);
 
-/* Reports that a snapshot up to `index`, whose entry has `term`, is durable: the file is synced,
- * has its final name, and its directory is synced. wal_trim and wal_reset may drop entries only
- * after this call. The log does not persist this information, so call it again after wal_open for
- * the newest valid snapshot. A lower index than before is ignored. Cannot fail. */
+/* Reports that a snapshot is durable: its file is synced and has its final name, and its directory
+ * is synced. `index` and `term` identify the snapshot's last entry. wal_trim and wal_reset may drop
+ * entries only after this call. The log does not persist this information, so after wal_open, call
+ * this function again for the newest valid snapshot. An index lower than in an earlier call is
+ * ignored. Cannot fail. */
 void wal_snapshot_synced(struct wal *wal, raft_index index, raft_term term);
 
 /* Restarts the log after a snapshot that is ahead of it or conflicts with it. All entries are
@@ -180,18 +189,19 @@ enum wal_fit {
     /* There is a gap between the snapshot and the log, so a newer snapshot is missing. The server
      * must not start. */
     WAL_FIT_NO_SNAPSHOT,
-    /* There is a snapshot, but the log is lost, and with it the stored vote. The server must not
-     * vote under its old id. */
+    /* There is a snapshot, but the log and the stored vote are lost. The server must not vote under
+     * its old id. */
     WAL_FIT_NO_LOG,
 };
 /* Compares the state from wal_open with the snapshot whose last entry has `index` and `term`. Pass
  * 0 for both if there is no snapshot. Cannot fail. */
 enum wal_fit wal_fit(const struct raft_state *state, raft_index index, raft_term term);
 
-/* Opens the log, resets it as wal_reset does, waits until the reset is durable, and closes it. Use
- * this at startup if the server crashed between storing a snapshot and resetting its log. A stored
- * term below `term` becomes `term`, with no vote. Only the options `dir`, `segment_bytes`, `files`
- * and `stepped` are used. Reports errors as wal_open does. */
+/* Opens the log, resets it as wal_reset does, waits until the reset is durable, and closes the log.
+ * Use this at startup if the server crashed after storing a snapshot but before resetting its log.
+ * If the stored term is below `term`, it is raised to `term` and the vote is cleared. Only the
+ * options `dir`, `segment_bytes`, `files` and `stepped` are used. Reports errors as wal_open
+ * does. */
 int wal_reset_closed(const struct wal_options *options, raft_index index, raft_term term,
                      char *message);
 
@@ -202,21 +212,22 @@ int wal_reset_closed(const struct wal_options *options, raft_index index, raft_t
  * with an explanation in `message` (WAL_ERROR_BYTES_MAX bytes). */
 int wal_trim(struct wal *wal, raft_index index, char *message);
 
-/* Performs the writer's next task on a stepped log: deleting trimmed segments, creating the spare
- * segment, writing and syncing one batch, or marking the last batch as synced. The callbacks run
- * inside this call and must not call back into the log. Returns false if there is nothing to do now
- * or the writer has failed. */
+/* Performs the writer's next task on a log without a writer thread (wal_options.stepped). A task is
+ * one of these: deleting trimmed segments, preallocating the next segment, writing and syncing one
+ * batch, or marking the last batch as synced. The callbacks run inside this call and must not call
+ * back into the log. Returns false if there is nothing to do now or the writer has failed. */
 bool wal_step(struct wal *wal);
-/* Returns when a stepped log next has timed work for wal_step, in microseconds on the clock of
- * wal_options.files. Returns UINT64_MAX if it has none. */
+/* Returns the time at which wal_step must next be called for timed work, or UINT64_MAX if no such
+ * work is pending. The time is in microseconds on the clock of wal_options.files. */
 uint64_t wal_step_due_us(const struct wal *wal);
 
-/* Frees a stepped log without writing anything, as if the process had been killed. Accepts NULL. */
+/* Frees the log without writing anything, as if the process had been killed. The log must have no
+ * writer thread (wal_options.stepped). Accepts NULL. */
 void wal_abandon(struct wal *wal);
 
 /* Waits until all queued writes are durable, stops the writer thread and frees the log. Accepts
- * NULL. If the disk is full, it retries once, then discards the queued writes without reporting
- * them durable and calls on_failed. */
+ * NULL. If the disk is full, the writer retries once. If that fails too, it discards the queued
+ * writes without reporting them durable, and calls on_failed. */
 void wal_close(struct wal *wal);
 
 #endif

@@ -2,12 +2,12 @@
 #define RAFT_WAL_FILE_H
 
 /* The file system, clock and random number functions that the log uses. The default table makes
- * real system calls; tests and the simulator substitute their own.
+ * real system calls. Tests and the simulator substitute their own table.
  *
  * Files and directories are identified by handles >= 0, which `close` releases. Functions that
  * return int or ssize_t return 0, a handle or a count on success, and a negative errno on failure.
- * The event loop and the writer thread call these functions concurrently, unless the log is stepped
- * (wal_options.stepped). */
+ * The event loop and the writer thread call these functions concurrently, unless the log runs
+ * without a writer thread (wal_options.stepped). */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -28,7 +28,7 @@ struct wal_files {
 
     /* Opens the directory. If it is missing, creates it and makes its name durable. */
     int (*dir_open)(void *context, const char *path);
-    /* Calls on_name for each name in the directory, in any order, until it returns false. */
+    /* Calls on_name for each name in the directory, in any order, until on_name returns false. */
     int (*dir_list)(void *owner, int dir, bool (*on_name)(void *context, const char *name),
                     void *context);
     /* Makes all creations, renames and deletions in the directory durable. */
@@ -44,7 +44,8 @@ struct wal_files {
 
     int (*open)(void *context, int dir, const char *name, enum wal_file_mode mode);
     int (*size)(void *context, int file, uint64_t *bytes);
-    /* Both may transfer fewer bytes than requested. pread returns 0 at the end of the file. */
+    /* pread and pwritev may transfer fewer bytes than requested. pread returns 0 at the end of the
+     * file. */
     ssize_t (*pread)(void *context, int file, void *out, size_t bytes, uint64_t offset);
     ssize_t (*pwritev)(void *context, int file, const struct iovec *iov, int count,
                        uint64_t offset);

@@ -143,7 +143,7 @@ static void inspect_on_record(void *context, uint64_t segment_id, uint64_t offse
 {
     struct wal_inspect *inspect = context;
 
-    (void)segment_id; /* inspect_on_segment has already printed it. */
+    (void)segment_id; /* inspect_on_segment has already printed the id. */
     inspect->entries += record->type == WAL_RECORD_ENTRY ? 1 : 0;
     if (inspect->options->on_progress != NULL) {
         inspect->options->on_progress(inspect->entries);
@@ -178,7 +178,8 @@ static void inspect_on_record(void *context, uint64_t segment_id, uint64_t offse
                       record->term);
         break;
     case WAL_RECORD_SEAL:
-        break; /* Recovery does not pass seal records to the observer. */
+        /* Recovery never passes the record that ends a segment (the seal) to this callback. */
+        break;
     }
 }
 

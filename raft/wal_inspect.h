@@ -16,11 +16,11 @@ struct wal_inspect_options {
     void (*on_progress)(uint64_t records);
 };
 
-/* Prints one line per segment to `out` while reading, and then a summary. Returns WAL_ENOTFOUND if
- * there is no log, or an error of wal_open, with the reason in `message` (WAL_ERROR_BYTES_MAX
- * bytes). WAL_ECORRUPT means that a server would refuse to start. An incomplete last batch is not
- * an error, because a server discards it. If a server is using the log, the output warns that the
- * last batch may appear incomplete. */
+/* Reads the log, prints one line per segment to `out`, and ends with a summary. Returns 0,
+ * WAL_ENOTFOUND if there is no log, or an error of wal_open. After an error, `message`
+ * (WAL_ERROR_BYTES_MAX bytes) holds the reason. WAL_ECORRUPT means that a server would refuse to
+ * start. An incomplete last batch is not an error, because a server would discard that batch. If a
+ * server is using the log, the output warns that the last batch may appear incomplete. */
 int wal_inspect(const struct wal_inspect_options *options, FILE *out, char *message);
 
 #endif

@@ -6,8 +6,8 @@
  * thread exchange.
  *
  * Both threads use `struct wal_shared`, under its lock. The event loop owns `struct wal_window` and
- * the direct members of `struct wal`. The writer thread owns `struct wal_writer` while it runs, and
- * the event loop owns it before and after. */
+ * the direct members of `struct wal`. The writer thread owns `struct wal_writer`. Before that
+ * thread starts and after it ends, the event loop owns that struct too. */
 
 #include <pthread.h>
 #include <stdatomic.h>
@@ -27,14 +27,14 @@ enum {
     WAL_NAME_BYTES_MAX = 32,
     WAL_SEGMENT_BYTES_DEFAULT = 64 * 1024 * 1024,
     WAL_CACHE_BYTES_DEFAULT = 16 * 1024 * 1024,
-    /* Size of a batch that combines several writes. A single write may be larger. */
+    /* Maximum size of a batch that combines several writes. A single write may be larger. */
     WAL_BATCH_BYTES_MAX = 8 * 1024 * 1024,
-    /* Writes in one batch. */
+    /* Maximum number of writes in one batch. */
     WAL_BATCH_WRITES_MAX = 512,
     WAL_FULL_RETRY_MS = 500,
     WAL_AHEAD_BYTES = 256 * 1024, /* space zeroed ahead of the end of the log */
     WAL_ZERO_BYTES = 64 * 1024,   /* size of one buffer of zeros */
-    WAL_IDLE_MS = 100,            /* idle time before the last batch is marked as synced */
+    WAL_IDLE_MS = 100, /* idle time before a record on disk marks the last batch as synced */
 };
 
 enum wal_record_type {
@@ -42,10 +42,11 @@ enum wal_record_type {
     WAL_RECORD_HARD_STATE = 2, /* stores the term; `index` holds the vote */
     /* `index` is the first dropped entry, and `term` is the term of the entry before it. */
     WAL_RECORD_TRUNCATE = 3,
-    /* The commit mark that ends a batch. `index` is the log's last index, and `term` holds the
+    /* Ends a batch (the "commit mark"). `index` is the log's last index, and `term` holds the
      * batch's size in bytes. */
     WAL_RECORD_COMMIT = 4,
-    /* Ends a segment and forms a batch by itself. `index` holds the next segment's id. */
+    /* Ends a segment (the "seal"). This record forms a batch by itself. `index` holds the next
+     * segment's id. */
     WAL_RECORD_SEAL = 5,
     WAL_RECORD_RESET = 6, /* drops all entries; the log continues after `index` and `term` */
     WAL_RECORD_TYPE_LAST = WAL_RECORD_RESET,
@@ -60,7 +61,7 @@ struct wal_header {
     raft_term prev_term; /* term of the entry before `next` */
     raft_term term;      /* term and vote when the segment was created */
     raft_id vote;
-    uint64_t prev_end; /* end offset of the previous segment without its seal, or 0 */
+    uint64_t prev_end; /* offset of the seal record that ends the previous segment, or 0 */
 };
 
 struct wal_record {
@@ -111,8 +112,8 @@ int wal_header_decode(const struct crc32c *crc32c, const uint8_t *bytes, size_t 
                       struct wal_header *out);
 
 /* Writes all fields of a record header except the batch number and checksum. The event loop calls
- * this. The writer later fills in those two fields with wal_record_seal, so the threads never write
- * the same bytes. */
+ * this function. The writer thread later fills in the two remaining fields with wal_record_seal, so
+ * the two threads never write the same bytes. */
 void wal_record_encode(const struct wal_record *record, uint8_t out[WAL_RECORD_BYTES]);
 void wal_record_seal(const struct crc32c *crc32c, uint32_t salt, uint32_t batch, uint8_t *bytes);
 /* Reads the fields that wal_record_encode writes, without validation. `batch` is set to 0. */
@@ -148,8 +149,9 @@ struct wal_position {
     uint32_t size;         /* payload bytes */
 };
 
-/* The index of one segment, which provides entries first..first+count-1. The file may also contain
- * truncated entries. If count is 0, `first` is the next index. */
+/* The in-memory index of one segment. The segment holds the entries first..first+count-1. Its file
+ * may also contain entries that were truncated later. If `count` is 0, `first` is the index of the
+ * next entry. */
 struct wal_segment {
     uint64_t id;
     uint64_t bytes;
@@ -179,14 +181,15 @@ void wal_segments_deinit(struct wal_segments *segments);
 void wal_segments_truncate(struct wal_segments *segments, raft_index from);
 /* Drops the positions of all entries. `next` is the index of the next entry. */
 void wal_segments_reset(struct wal_segments *segments, raft_index next);
-/* Removes the oldest `drop` segments from the list and schedules their files for deletion by the
- * writer. The caller must hold the lock. */
+/* Removes the oldest segments from the list, and schedules their files for deletion by the writer
+ * thread. `drop` is the number of segments. The caller must hold the lock. */
 void wal_segments_drop(struct wal_shared *shared, size_t drop);
 /* Returns the segment that holds the entry, or NULL. */
 struct wal_segment *wal_segments_find(const struct wal_segments *segments, raft_index index);
-/* Allocates a copy of the segment's positions with space for `more` further entries, or sets
- * `*grown` to NULL if they already fit. The segment is not changed, so the caller can allocate
- * without the lock and then swap the arrays under it. May return WAL_ENOMEM. */
+/* Allocates a copy of the segment's `positions` array with space for `more` additional entries, and
+ * stores it in `*grown`. Sets `*grown` to NULL if the existing array is large enough. The segment
+ * is not changed. The caller can therefore allocate without the lock, and take the lock only to
+ * swap the arrays. May return WAL_ENOMEM. */
 int wal_positions_grow(const struct wal_segment *segment, size_t more, struct wal_position **grown,
                        size_t *capacity);
 
@@ -197,15 +200,15 @@ int wal_write_all(const struct wal_files *files, int file, struct iovec *iov, si
 
 /* --- queued writes and the window of cached entries --- */
 
-/* The encoded records of one wal_write. The event loop creates the chunk. While it is queued, the
- * writer changes only the batch number and checksum of each record. The event loop frees it once it
- * is durable and no window slot points into it. */
+/* The encoded records of one wal_write. The event loop creates the chunk. While the chunk is
+ * queued, the writer thread changes only the batch number and checksum of each record. The event
+ * loop frees the chunk once it is durable and no cached entry points into it. */
 struct wal_chunk {
     struct wal_chunk *next;
     uint64_t sequence;
     uint64_t queued_us;
     size_t size;
-    size_t slots; /* number of window slots that point here; event loop only */
+    size_t slots; /* number of cached entries that point into this chunk; event loop only */
     bool durable; /* the event loop has seen that the chunk is durable */
     uint8_t bytes[];
 };
@@ -271,7 +274,7 @@ struct wal_batch {
     bool placed;    /* the records have their batch number and checksum */
 };
 
-/* The result of one iteration of the writer. */
+/* The result of one iteration of the writer's loop. */
 enum wal_turn {
     WAL_TURN_WORKED = 1,
     WAL_TURN_IDLE, /* nothing to do until wal_writer_due_us or until new work is queued */
@@ -295,10 +298,12 @@ struct wal_writer {
     bool full;                /* on_full has reported a full disk */
     bool stuck;               /* `current` is waiting for disk space or a file descriptor */
     bool over;                /* the writer has stopped or failed */
-    uint64_t retry_at_us;     /* earliest time to retry a stuck batch or the creation of a spare */
-    bool mark_due;            /* the last batch is synced, but no mark on disk proves it yet */
-    uint64_t mark_at_us;      /* when to write that mark; 0 if not scheduled yet */
-    uint64_t sync_us;         /* duration of the last batch sync */
+    /* earliest time to retry a batch or the preallocation of the next segment */
+    uint64_t retry_at_us;
+    bool mark_due; /* the last batch is synced, but no later record on disk proves that yet */
+    /* when to write the record that proves the sync (wal_writer_mark); 0 if not scheduled */
+    uint64_t mark_at_us;
+    uint64_t sync_us; /* duration of the last batch sync */
     char message[WAL_ERROR_BYTES_MAX];
 };
 
@@ -348,7 +353,7 @@ struct wal {
     size_t read_capacity;
 };
 
-/* Reserves space for `more` further runs of equal terms. */
+/* Reserves space for `more` additional runs. A run is a range of entries with the same term. */
 int wal_runs_reserve(struct wal *wal, size_t more);
 void wal_runs_push(struct wal *wal, raft_index index, raft_term term);
 void wal_runs_truncate(struct wal *wal, raft_index from);
@@ -358,21 +363,22 @@ raft_term wal_runs_term_at(const struct wal *wal, raft_index index);
 /* Reads one entry from its segment into wal->read_buffer. */
 int wal_read_disk(struct wal *wal, raft_index index, struct raft_entry *out, char *message);
 
-/* Initializes an empty log with no directory or thread. On WAL_ENOMEM there is nothing to clean
- * up. */
+/* Initializes an empty log with no directory or thread. If the result is WAL_ENOMEM, there is
+ * nothing to clean up. */
 int wal_init(struct wal *wal, const struct wal_options *options);
 /* Releases everything that the log has allocated or opened. The thread must not be running. */
 void wal_deinit(struct wal *wal);
 
 /* Loads the segments into `wal`, discards an incomplete last batch, and prepares the writer for
- * appending. Stores the indexes of the last two configurations, newest first. */
+ * appending. `configuration_indexes` receives the indexes of the last two configuration entries,
+ * newest first. */
 int wal_recover(struct wal *wal, raft_index *configuration_indexes, char *message);
 
-/* Ensures that a spare segment of at least `bytes` bytes exists. On failure, sets `*error` to a
- * negative errno. */
+/* Ensures that the next segment (the "spare") is preallocated, with a size of at least `bytes`. On
+ * failure, sets `*error` to a negative errno. */
 int wal_writer_spare(struct wal *wal, uint64_t bytes, char *message, int *error);
-/* Seals the current segment, if any, and starts a new one with space for `bytes` bytes of records.
- * Sets `*error` to a negative errno if the spare segment could not be prepared. */
+/* Ends the current segment, if there is one, and starts a new segment with space for `bytes` bytes
+ * of records. Sets `*error` to a negative errno if the new segment could not be preallocated. */
 int wal_writer_roll(struct wal *wal, uint64_t bytes, char *message, int *error);
 int wal_writer_seal(struct wal *wal, int fd, struct wal_segment *segment, uint64_t end,
                     uint32_t batch, char *message);

@@ -1,8 +1,8 @@
 /* Recovers the log by reading all segments, oldest first, and rebuilding the index and the state.
  *
- * Damage in the last batch of the last segment is treated as a torn write and discarded, provided
- * that no record of a later batch follows it. Any other damage affects acknowledged entries, so
- * recovery fails with WAL_ECORRUPT and reports the file and offset. */
+ * Damage in the last batch of the last segment is treated as a torn write, provided that no record
+ * of a later batch follows. The damaged batch is then discarded. Any other damage affects
+ * acknowledged entries, so recovery fails with WAL_ECORRUPT and reports the file and offset. */
 
 #include <assert.h>
 #include <errno.h>
@@ -13,8 +13,9 @@
 #include "raft/wal_internal.h"
 
 enum {
-    /* Largest payload that recovery checksums when it searches for valid records after a damaged
-     * one. This bounds the cost of the search. */
+    /* After a damaged record, recovery searches for valid records of a later batch. It skips
+     * candidates whose payload is larger than this, which bounds the cost of computing
+     * checksums. */
     WAL_PROOF_BYTES_MAX = 4096,
 };
 
@@ -41,7 +42,8 @@ struct wal_scan {
     uint32_t batch;   /* number of the next batch */
     uint64_t batches; /* count of complete batches */
     bool sealed;
-    uint64_t damage; /* first offset that holds no valid record of the next batch */
+    /* offset at which a record of the next batch was expected but is missing or invalid */
+    uint64_t damage;
 
     /* The indexes of all configuration entries in the log so far. */
     raft_index *configurations;
@@ -129,8 +131,8 @@ static int wal_ids_list(struct wal *wal, struct wal_ids *out, char *message)
 static const uint8_t wal_zeros[WAL_ZERO_BYTES];
 
 /* Reads the file into scan->bytes through a small buffer. Most of the last segment is usually
- * zeros. Those blocks are not copied, so their pages in the calloc'ed scan->bytes are never
- * touched. */
+ * zeros, and blocks of zeros are not copied. scan->bytes comes from calloc, so the pages for those
+ * blocks take no memory. */
 static int wal_scan_read(struct wal_scan *scan)
 {
     const struct wal_files *files = scan->wal->files;
@@ -160,7 +162,8 @@ static int wal_scan_read(struct wal_scan *scan)
     return WAL_OK;
 }
 
-/* Opens the segment and reads all of it. Set `sync` if it may contain unsynced data. */
+/* Opens the segment and reads all of it. Pass true for `sync` if the segment may contain unsynced
+ * data. */
 static int wal_scan_load(struct wal_scan *scan, uint64_t id, bool sync)
 {
     const struct wal_files *files = scan->wal->files;
@@ -179,9 +182,9 @@ static int wal_scan_load(struct wal_scan *scan, uint64_t id, bool sync)
         return wal_scan_corrupt(scan, 0, "the file exceeds the maximum segment size");
     }
     if (sync && !scan->wal->read_only) {
-        /* A killed process may have left unsynced data, which must be durable before the server
-         * acts on it. After a failed sync, the page cache may also differ from the disk, so drop
-         * the cached pages before reading. */
+        /* A killed process may have left unsynced data. Sync that data before the server relies on
+         * it. If an earlier sync failed, the page cache may differ from the disk, so also drop the
+         * cached pages before reading. */
         error = files->fdatasync(files->context, scan->fd);
         if (error != 0) {
             return wal_scan_errno(scan, -error, "sync");
@@ -275,8 +278,8 @@ static int wal_scan_truncate(struct wal_scan *scan, const struct wal_record *rec
     }
     wal_segments_truncate(&wal->shared.segments, from);
     wal_runs_truncate(wal, from);
-    /* The truncation can reach below the first remaining entry if older segments were trimmed after
-     * it was written. */
+    /* A truncation record can refer to an index before the log's first entry, if older segments
+     * were deleted after the record was written. */
     if (from <= wal->first) {
         wal->first = from;
         wal->prev_term = record->term;
@@ -345,7 +348,7 @@ static int wal_scan_apply(struct wal_scan *scan, uint64_t from, uint64_t to)
             }
             break;
         case WAL_RECORD_SEAL:
-            assert(record.type != WAL_RECORD_SEAL); /* wal_scan_batch stops at a seal. */
+            assert(record.type != WAL_RECORD_SEAL); /* wal_scan_batch stops before a seal record. */
             break;
         }
         at += wal_record_span(record.size);
@@ -353,8 +356,10 @@ static int wal_scan_apply(struct wal_scan *scan, uint64_t from, uint64_t to)
     return rc;
 }
 
-/* Finds the end of the batch that starts at scan->end, including its commit mark. Returns false if
- * the batch is incomplete (see scan->damage) or is the seal (see scan->sealed). */
+/* Finds the end of the batch that starts at scan->end. The end is the offset after the batch's
+ * commit record. Returns false if there is no complete batch, and sets scan->damage to the offset
+ * where reading stopped. If the reason is the seal record that ends the segment, also sets
+ * scan->sealed. */
 static bool wal_scan_batch(struct wal_scan *scan, uint64_t *end)
 {
     uint64_t at = scan->end;
@@ -377,8 +382,9 @@ static bool wal_scan_batch(struct wal_scan *scan, uint64_t *end)
     return false;
 }
 
-/* Returns true if a valid record of a later batch follows the damage. That proves that the batch at
- * scan->end was synced, because the writer starts a batch only after syncing the previous one. */
+/* Returns true if a valid record of a later batch follows the damage. Such a record proves that the
+ * damaged batch was synced, because the writer starts a batch only after syncing the previous
+ * one. */
 static bool wal_scan_proof(const struct wal_scan *scan)
 {
     struct wal_record record;
@@ -471,7 +477,7 @@ static int wal_scan_batches(struct wal_scan *scan)
         if (rc != WAL_OK) {
             return rc;
         }
-        /* An empty batch has the same number as the next batch (see wal_writer_mark). */
+        /* An empty batch does not use up a batch number (see wal_writer_mark). */
         if (end - scan->end > WAL_RECORD_BYTES) {
             scan->batch++;
         }
@@ -548,9 +554,9 @@ static int wal_scan_resume(struct wal_scan *scan)
     return WAL_OK;
 }
 
-/* Handles a segment `before` that has no seal although its successor `scan` exists. If `scan` is
- * still empty, the process stopped while switching segments, and this function writes the missing
- * seal. Otherwise the log is corrupt. */
+/* Handles the case that the segment `before` lacks its final seal record, although its successor
+ * `scan` exists. If `scan` is still empty, the process stopped while switching segments, and this
+ * function writes the missing seal. Otherwise the log is corrupt. */
 static int wal_scan_seal_before(struct wal_scan *scan, struct wal_scan *before)
 {
     if (scan->batches > 0 || scan->sealed || wal_scan_proof(scan)) {
@@ -563,17 +569,19 @@ static int wal_scan_seal_before(struct wal_scan *scan, struct wal_scan *before)
         rc = wal_writer_seal(scan->wal, before->fd, before->segment, before->end, before->batch,
                              scan->message);
     }
-    before->wal->cut_bytes = 0; /* A torn seal contains no entries. */
+    /* A partly written seal record holds no entries, so none were lost. */
+    before->wal->cut_bytes = 0;
     return rc;
 }
 
-/* Reads segment number `position` of `count`. `before` is the previous segment, still loaded. */
+/* Reads one segment. `position` is its place in the list of `count` segments. `before` is the
+ * previous segment, which is still loaded. */
 static int wal_scan_segment(struct wal_scan *scan, struct wal_scan *before, uint64_t id,
                             size_t position, size_t count)
 {
     bool last = position + 1 == count;
-    /* Sync the last two segments. The second to last may have an unsynced seal, which is written
-     * after the last segment is created. */
+    /* Sync the last two segments. The second-to-last segment may end in an unsynced seal record,
+     * because that record is written after the last segment is created. */
     int rc = wal_scan_load(scan, id, position + 2 >= count);
 
     if (rc == WAL_OK) {
@@ -650,9 +658,9 @@ static int wal_recover_segments(struct wal *wal, const uint64_t *ids, size_t cou
     return rc;
 }
 
-/* Syncs the directory, because a killed process may have renamed a segment without doing so. A
- * segment's name must be durable before its predecessor is sealed and before its entries count as
- * durable. */
+/* Syncs the directory, because a killed process may have renamed a segment without syncing. A
+ * segment's name must be durable before the previous segment is sealed. It must also be durable
+ * before the segment's entries count as durable. */
 static int wal_recover_names(struct wal *wal, char *message)
 {
     const int error = wal->read_only ? 0 : wal->files->dir_sync(wal->files->context, wal->dir_fd);

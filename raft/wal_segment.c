@@ -1,4 +1,5 @@
-/* Helpers for segments: file names, the in-memory index of entries, and complete writes. */
+/* Helpers for segments: their file names, the in-memory index of their entries, and a write
+ * function that continues after short writes. */
 
 #include <assert.h>
 #include <errno.h>

@@ -21,7 +21,8 @@ static raft_term wal_fit_term_at(const struct raft_state *state, raft_index inde
 enum wal_fit wal_fit(const struct raft_state *state, raft_index index, raft_term term)
 {
     assert((index == 0) == (term == 0));
-    /* A server always stores a term before it installs a snapshot, so term 0 means a lost log. */
+    /* A server always stores a term before it installs a snapshot. A snapshot together with term 0
+     * therefore means that the log was lost. */
     if (index > 0 && state->term == 0) {
         return WAL_FIT_NO_LOG;
     }

@@ -1,5 +1,5 @@
-/* Manages the window of cached entries, the chunks that hold their bytes, and the runs of terms.
- * The event loop owns all of these. */
+/* Manages the cache of recent entries (the "window") and the chunks that hold their bytes. Also
+ * tracks the term of each entry, as runs of equal terms. The event loop owns all of this state. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -78,7 +78,8 @@ void wal_window_push(struct wal_window *window, raft_index index, struct wal_chu
     window->bytes += wal_slot_bytes(slot);
 }
 
-/* Releases a slot. Frees the chunk if this was its last slot and it is durable. */
+/* Removes one entry from the cache. Frees the entry's chunk if the chunk is durable and no other
+ * cached entry points into it. */
 static void wal_window_release(struct wal_window *window, struct wal_slot *slot)
 {
     struct wal_chunk *chunk = slot->chunk;

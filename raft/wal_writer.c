@@ -1,7 +1,9 @@
-/* The writer thread writes all queued chunks as one batch with one system call, syncs once, and
- * reports the batch durable. The next batch accumulates during the sync (group commit). The thread
- * also creates the spare segment, deletes trimmed segments, and marks the last batch as synced when
- * the log is idle. */
+/* The writer thread. It writes all queued chunks as one batch with one system call, syncs once, and
+ * reports the batch durable. The next batch accumulates during the sync (group commit).
+ *
+ * The thread also preallocates the next segment (the "spare") and deletes trimmed segments. When
+ * the log is idle, it appends a record that proves that the last batch was synced (the "closing
+ * mark"). */
 
 #include <assert.h>
 #include <errno.h>
@@ -11,7 +13,8 @@
 
 #include "raft/wal_internal.h"
 
-/* Space reserved after every batch for its commit mark, a closing mark and the seal. */
+/* Space reserved after every batch for three records: the batch's commit record, the empty batch of
+ * wal_writer_mark, and the seal that ends the segment. */
 enum { WAL_RESERVE_BYTES = 3 * WAL_RECORD_BYTES };
 
 /* An internal result in addition to enum wal_error: the disk is full, so retry later. */
@@ -94,7 +97,7 @@ int wal_writer_spare(struct wal *wal, uint64_t bytes, char *message, int *error)
     if (writer->spare_bytes >= bytes) {
         return WAL_OK;
     }
-    /* Extend the spare for a write that is larger than a normal segment. */
+    /* Extend the preallocated file, because this write is larger than a normal segment. */
     *error = files->allocate(files->context, writer->spare_fd, bytes);
     if (*error == 0) {
         *error = files->fdatasync(files->context, writer->spare_fd);
@@ -132,15 +135,15 @@ int wal_writer_seal(struct wal *wal, int fd, struct wal_segment *segment, uint64
     return WAL_OK;
 }
 
-/* Syncs the closing mark (see wal_writer_mark) before the next segment is created. The next
- * segment's header records where this one ends, so the mark must not be lost in a crash that the
- * header survives. */
+/* Syncs the empty batch that wal_writer_mark wrote. This must happen before the next segment is
+ * created. The next segment's header records where the current segment ends, so a crash must not
+ * preserve that header while losing the empty batch. */
 static int wal_writer_settle(struct wal *wal, const struct wal_segment *segment, char *message)
 {
     char name[WAL_NAME_BYTES_MAX];
 
     if (wal->writer.mark_due) {
-        return WAL_OK; /* No closing mark follows the last batch. */
+        return WAL_OK; /* wal_writer_mark wrote nothing after the last batch. */
     }
     const int error = wal->files->fdatasync(wal->files->context, wal->writer.fd);
     if (error != 0) {
@@ -151,7 +154,8 @@ static int wal_writer_settle(struct wal *wal, const struct wal_segment *segment,
     return WAL_OK;
 }
 
-/* Turns the spare into the segment for `header`. Syncs the header before renaming the file. */
+/* Turns the preallocated spare file into the segment that `header` describes. Syncs the header
+ * before renaming the file. */
 static int wal_writer_publish(struct wal *wal, const struct wal_header *header, char *message)
 {
     const struct wal_files *files = wal->files;
@@ -209,9 +213,10 @@ int wal_writer_roll(struct wal *wal, uint64_t bytes, char *message, int *error)
     if (rc != WAL_OK) {
         return rc;
     }
-    /* Seal the old segment after its successor has been renamed, because recovery rejects a sealed
-     * segment without a successor. Seal it before the event loop sees the successor, because a trim
-     * may free the old segment from then on. */
+    /* Now write the seal record that ends the old segment. It must not be written before the new
+     * segment has its final name, because recovery rejects a sealed segment without a successor. It
+     * must be written before the event loop sees the new segment, because wal_trim may then free
+     * the old one. */
     if (old != NULL) {
         rc = wal_writer_seal(wal, writer->fd, old, writer->end, writer->batch, message);
         if (rc != WAL_OK) {
@@ -263,8 +268,8 @@ static void wal_writer_full_set(struct wal *wal, bool full)
     }
 }
 
-/* Deletes trimmed segments, oldest first. Syncs the directory after each one, so that a crash
- * cannot leave a gap. */
+/* Deletes trimmed segments, oldest first. Syncs the directory after each deletion, so that a crash
+ * cannot leave a gap between the remaining segments. */
 static int wal_writer_trim(struct wal *wal, bool *worked)
 {
     const struct wal_files *files = wal->files;
@@ -362,8 +367,8 @@ static size_t wal_writer_place(struct wal *wal, const struct wal_batch *batch)
     return entries;
 }
 
-/* Appends vectors of zeros to a batch that reaches preallocated blocks that were never written.
- * Returns the number of vectors added.
+/* Pads a batch with zeros if it extends into preallocated blocks that were never written. Appends
+ * the zeros to `iov` and returns the number of vectors added.
  *
  * The first write to such a block goes through the file system's journal, which roughly doubles the
  * time of a small sync. Zeroing a long range pays that cost once, and the following syncs write
@@ -377,8 +382,9 @@ static size_t wal_writer_ahead(struct wal *wal, size_t bytes, uint64_t end, stru
     if (end <= writer->zeroed || bytes > WAL_AHEAD_BYTES / 8) {
         return 0;
     }
-    /* Offset the zeroed ranges by the random salt. All servers write the same entries, so they
-     * would otherwise all have their slow sync at the same time and delay the quorum. */
+    /* Shift the zeroed ranges by the segment's random salt. All servers write the same entries.
+     * Without the shift, they would all have their slow sync at the same time, which would delay
+     * the quorum. */
     const uint64_t stretch = WAL_AHEAD_BYTES - (end + writer->segment->salt) % WAL_AHEAD_BYTES;
     uint64_t left = writer->segment->bytes - end;
 
@@ -393,10 +399,10 @@ static size_t wal_writer_ahead(struct wal *wal, size_t bytes, uint64_t end, stru
     return count;
 }
 
-/* Writes the batch and its mark at the end of the log, and syncs unless the batch is empty. Returns
- * WAL_FULL if the disk is full, which can happen on a copy-on-write file system despite the
- * preallocation. Nothing has been acknowledged then, so the write can be retried at the same
- * offset. */
+/* Writes the batch and its commit record `mark` at the end of the log. Then syncs, unless the batch
+ * is empty. Returns WAL_FULL if the disk is full, which can happen on a copy-on-write file system
+ * despite the preallocation. In that case nothing has been acknowledged, so the write can be
+ * retried at the same offset. */
 static int wal_writer_put(struct wal *wal, const struct wal_batch *batch, uint8_t *mark)
 {
     struct wal_writer *writer = &wal->writer;
@@ -595,10 +601,12 @@ static int wal_writer_commit(struct wal *wal, struct wal_batch *batch)
     return WAL_OK;
 }
 
-/* Writes the closing mark, an empty batch that is not synced. Its presence proves to recovery that
- * the previous batch was synced, so damage in that batch is reported as corruption instead of being
- * discarded as a torn write. The next batch reuses the mark's batch number, because a crash before
- * the next sync may preserve either one without the other. */
+/* Writes the closing mark, which is an empty batch, without syncing it. The mark proves to recovery
+ * that the previous batch was synced. Recovery then reports damage in that batch as corruption,
+ * instead of discarding the batch as a torn write.
+ *
+ * The next batch gets the same batch number as the mark. This is necessary because a crash before
+ * the next sync may preserve that batch but lose the mark, or the reverse. */
 static int wal_writer_mark(struct wal *wal)
 {
     struct wal_writer *writer = &wal->writer;
@@ -608,7 +616,7 @@ static int wal_writer_mark(struct wal *wal)
     assert(writer->mark_due);
     writer->mark_due = false;
     if (writer->end + (uint64_t)2 * WAL_RECORD_BYTES > writer->segment->bytes) {
-        return WAL_OK; /* Only the seal still fits, and it proves the same thing. */
+        return WAL_OK; /* Only the segment's seal record still fits, and it also proves the sync. */
     }
     wal_writer_mark_encode(wal, 0, mark);
     int rc = wal_writer_put(wal, &empty, mark);
@@ -628,8 +636,8 @@ static bool wal_writer_restock_due(const struct wal *wal, uint64_t now_us)
            now_us >= writer->retry_at_us;
 }
 
-/* Creates the next spare segment. A temporary error is not a failure, because the current segment
- * is still usable. A full disk is reported immediately, so that the operator can react. */
+/* Preallocates the next segment. A temporary error does not fail the log, because the current
+ * segment is still usable. A full disk is reported immediately, so that the operator can react. */
 static int wal_writer_restock(struct wal *wal, uint64_t now_us)
 {
     struct wal_writer *writer = &wal->writer;
@@ -648,7 +656,8 @@ static int wal_writer_restock(struct wal *wal, uint64_t now_us)
     return rc;
 }
 
-/* Writes and syncs the closing mark, so that a clean shutdown is never mistaken for a crash. */
+/* Appends and syncs an empty batch (see wal_writer_mark), so that a clean shutdown is never
+ * mistaken for a crash. */
 static int wal_writer_finish(struct wal *wal)
 {
     if (wal->memory || !wal->writer.mark_due) {
@@ -666,8 +675,8 @@ static int wal_writer_finish(struct wal *wal)
     return WAL_OK;
 }
 
-/* Writes the current batch, unless it is waiting for space and no retry is due. At shutdown it
- * makes one last attempt. */
+/* Writes the current batch. Does nothing if the batch is waiting for disk space and no retry is
+ * due. At shutdown, one last attempt is made anyway. */
 static int wal_writer_batch(struct wal *wal, uint64_t now_us, bool stop, enum wal_turn *turn)
 {
     struct wal_writer *writer = &wal->writer;
@@ -693,7 +702,7 @@ static int wal_writer_batch(struct wal *wal, uint64_t now_us, bool stop, enum wa
     return stop ? WAL_EIO : WAL_OK;
 }
 
-/* Handles an empty queue by writing the closing mark once the log has been idle for idle_ms. */
+/* Runs when the queue is empty. Calls wal_writer_mark once the log has been idle for idle_ms. */
 static int wal_writer_silence(struct wal *wal, uint64_t now_us, enum wal_turn *turn)
 {
     struct wal_writer *writer = &wal->writer;

@@ -36,8 +36,8 @@ static bool main_names_secret(const char *argument)
     return false;
 }
 
-/* Overwrites the values of secret options in the original arguments, which every user of the
- * machine can read through /proc. `argv` is updated to point to private copies. */
+/* Overwrites the values of secret options in the original arguments, because every user of the
+ * machine can read the arguments through /proc. `argv` is updated to point to private copies. */
 static void main_hide_secrets(int argc, char **argv)
 {
     for (int i = 1; i < argc; i++) {

@@ -162,7 +162,8 @@ int session_scan_next(struct session_scan *scan, struct session *out)
         if (!scan->by_node) {
             return session_decode(record, out) ? STORE_OK : STORE_ECORRUPT;
         }
-        /* Skip longer keys, which belong to a node whose name contains a NUL. */
+        /* Skip longer keys. They belong to another node, whose name is this node's name followed by
+         * a NUL and more bytes. */
     } while (key.size != scan->prefix.size + UUID_BYTES);
     memcpy(id.bytes, key.data + scan->prefix.size, UUID_BYTES);
     rc = session_get(scan->scan.txn, &id, out);
@@ -298,7 +299,7 @@ int session_create(struct store_txn *txn, const struct session_catalog *catalog,
 
 /* A record of STORE_LOCK_DELAY. */
 struct session_lock_delay {
-    uint64_t term; /* term of the leader whose clock until_ms refers to */
+    uint64_t term; /* until_ms is on the clock of this term's leader */
     uint64_t until_ms;
     uint64_t duration_ns;
 };
@@ -341,7 +342,8 @@ static int session_lock_delay_decode(struct slice record, struct session_lock_de
     return STORE_OK;
 }
 
-/* Clocks of different terms are not comparable, so a delay from another term is still active. */
+/* Returns true if the delay has not expired. The clocks of different leaders are not comparable, so
+ * a delay from another term always counts as active. */
 static bool session_lock_delay_runs(const struct session_lock_delay *delay,
                                     struct session_stamp stamp)
 {
@@ -424,7 +426,7 @@ struct session_ending {
     const struct uuid *id;
     enum session_behavior behavior;
     uint64_t lock_delay_ns;
-    struct buffer keys; /* list of keys for the session end record */
+    struct buffer keys; /* the session's keys, for the log line about its end */
 };
 
 enum { SESSION_END_RECORD_BYTES = 512 };
@@ -437,11 +439,11 @@ static int session_key_end(struct store_txn *txn, struct slice record_key, struc
     struct kv_entry entry;
 
     (void)record;                          /* The record has no value. */
-    assert(record_key.size >= UUID_BYTES); /* The id is the prefix being visited. */
+    assert(record_key.size >= UUID_BYTES); /* The scan's prefix is the session id. */
     const struct slice key = slice_from(record_key.data + UUID_BYTES, record_key.size - UUID_BYTES);
     int rc = kv_get(txn, key, &entry);
     if (rc == STORE_ENOTFOUND || (rc == 0 && !uuid_equal(&entry.session, ending->id))) {
-        return STORE_ECORRUPT; /* The index says that this session holds the key. */
+        return STORE_ECORRUPT; /* STORE_SESSION_KEY says that this session holds the key. */
     }
     if (rc != 0) {
         return rc;
@@ -460,7 +462,7 @@ static int session_key_end(struct store_txn *txn, struct slice record_key, struc
     return rc;
 }
 
-/* Ends a session. `check_id` is the check that caused this, or empty. */
+/* Ends a session. `check_id` is the check that caused the session to end, or empty. */
 static int session_end(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                        const struct uuid *id, struct slice check_id)
 {
@@ -537,8 +539,8 @@ static bool session_losses_find(const struct session_losses *lost, struct slice 
     return begin < lost->count && slice_equal_nocase(lost->check_ids[begin], check_id);
 }
 
-/* Returns true if `checks` names a lost check. Each element of `checks` consists of `width`
- * strings, of which the first is the check id. */
+/* Returns true if `checks` contains one of the checks in `lost`. Each element of `checks` consists
+ * of `width` strings, and the first string is the check id. */
 static bool session_losses_hit(const struct session_losses *lost, struct strings checks,
                                uint32_t width, uint32_t *place)
 {
@@ -577,8 +579,8 @@ bool session_lives_by_ttl(const struct session *session)
            session->service_checks.count == 0;
 }
 
-/* Ends the node's sessions that depend on a check in `lost`. If `lost` is NULL, ends all of them,
- * except that `spare_ttl` keeps those that depend only on their TTL. */
+/* Ends the node's sessions that depend on a check in `lost`. If `lost` is NULL, ends all sessions
+ * of the node. In that case, `spare_ttl` keeps the sessions that depend only on their TTL. */
 static int session_invalidate_of_node(struct store_txn *txn, uint64_t index,
                                       struct session_stamp stamp, struct slice node,
                                       const struct session_losses *lost, bool spare_ttl,

@@ -36,8 +36,8 @@ struct session {
     struct uuid id;
     struct slice name;
     struct slice node; /* in the letter case that the creator used */
-    /* Reported as a signed number. Consul accepts negative values such as "-5s", which mean no
-     * delay. */
+    /* The API reports this as a signed number. Consul accepts negative values such as "-5s", which
+     * mean no delay. */
     uint64_t lock_delay_ns;
     enum session_behavior behavior;
     struct slice ttl;           /* as the client wrote it, e.g. "15.0s"; empty if there is no TTL */
@@ -49,24 +49,24 @@ struct session {
     uint64_t modify_index;
 };
 
-/* Validates a session id from a client. Returns false, with Consul's error text in `err`, if it is
- * not a UUID. An id that passes may still not be in canonical form, in which case it matches no
+/* Validates a session id from a client. If the id is not a UUID, returns false with Consul's error
+ * text in `err`. An id can pass this test without being in canonical form. Such an id matches no
  * session. */
 bool session_check_id(struct slice id, struct errmsg *err);
 
 /* Appends the encoding of `session` to `out`. Sets out->failed if memory runs out. */
 void session_encode(struct buffer *out, const struct session *session);
-/* Decodes a session whose slices borrow from `bytes`. Returns false if the bytes are invalid. The
- * validation is complete, because commands use this encoding too. */
+/* Decodes a session. The slices in `out` borrow from `bytes`. Returns false if the bytes are
+ * invalid. All fields are validated, because commands use this encoding too. */
 bool session_decode(struct slice bytes, struct session *out);
 
 /* The leader's term and time when it proposed a command. */
 struct session_stamp {
     uint64_t term;
     uint64_t now_ms; /* the leader's monotonic clock; comparable only within one term */
-    /* Collects session end records for logging; may be NULL. It is not part of the replicated
-     * state. Each session that ends appends its id and three strings: its name, its node, and a
-     * space-separated list of its first few keys. */
+    /* Collects a record of each session that ends, for logging; may be NULL. The buffer is not part
+     * of the replicated state. A record consists of the session's id and three strings: its name,
+     * its node, and a space-separated list of its first few keys. */
     struct buffer *end_records;
 };
 
@@ -79,9 +79,9 @@ struct session_catalog {
                      bool *critical);
 };
 
-/* Creates a session, with `index` as its create and modify index. Borrows `session`, whose slices
- * must not point into this transaction. Returns SESSION_EEXIST, SESSION_ENODE or SESSION_ECHECK,
- * with the error text in `err`, without changing anything. */
+/* Creates a session, with `index` as its create and modify index. `session` is borrowed, and its
+ * slices must not point into this transaction. If the session is rejected, nothing changes, and the
+ * result is SESSION_EEXIST, SESSION_ENODE or SESSION_ECHECK with the error text in `err`. */
 int session_create(struct store_txn *txn, const struct session_catalog *catalog, uint64_t index,
                    const struct session *session, struct errmsg *err);
 /* Looks up a session. `*out` borrows from the transaction until its next write. Returns
@@ -116,13 +116,14 @@ int session_invalidate(struct store_txn *txn, uint64_t index, struct session_sta
  * outlives the server through which it was created. */
 bool session_lives_by_ttl(const struct session *session);
 
-/* Returns true if the session ends when this check on its node turns critical. Ignores case. */
+/* Returns true if the session depends on the check `check_id` of its node, so that the session ends
+ * when the check turns critical. Ignores case. */
 bool session_names_check(const struct session *session, struct slice check_id);
 
-/* Ends every session of `node` that depends on one of `check_ids`, which have turned critical or
- * were removed. `check_ids` must be sorted by slice_compare_nocase. Names are compared ignoring
- * case and must not point into this transaction. For each ended session, appends its id (16 bytes)
- * and the position of its check in `check_ids` (u32) to `ended`. */
+/* Ends every session of `node` that depends on one of `check_ids`. These are checks that have
+ * turned critical or were removed. `check_ids` must be sorted by slice_compare_nocase. Names are
+ * compared ignoring case, and must not point into this transaction. For each ended session, appends
+ * to `ended` the session's id (16 bytes) and the position of its check in `check_ids` (u32). */
 int session_invalidate_checks(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                               struct slice node, const struct slice *check_ids, size_t count,
                               struct buffer *ended);
@@ -137,15 +138,15 @@ int session_invalidate_node(struct store_txn *txn, uint64_t index, struct sessio
 int session_lock_delay_get(struct store_txn *txn, struct session_stamp stamp, struct slice key,
                            bool *delayed);
 
-/* Tries to acquire the lock on `key` for session `id`. During a lock-delay, it clears `*granted`
- * and sets `*delayed` without looking at the session. Otherwise it returns SESSION_EUNKNOWN, with
- * Consul's text in `err`, for an unknown session, or else calls kv_lock. */
+/* Tries to acquire the lock on `key` for session `id`. During a lock-delay, the function clears
+ * `*granted` and sets `*delayed` without looking up the session. If the session is unknown, it
+ * returns SESSION_EUNKNOWN with Consul's text in `err`. Otherwise it calls kv_lock. */
 int session_lock(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                  struct slice key, struct slice value, uint64_t flags, const struct uuid *id,
                  bool *granted, bool *delayed, struct errmsg *err);
 
-/* Restarts every active lock-delay for its full duration on the clock of `stamp`. This is part of a
- * new leader's first command, because clocks of different leaders are not comparable. */
+/* Restarts every active lock-delay with its full duration, counted from the time in `stamp`. A new
+ * leader's first command does this, because the clocks of different leaders are not comparable. */
 int session_lock_delay_restart(struct store_txn *txn, struct session_stamp stamp);
 /* Deletes the lock-delays that have expired at the time of `stamp`. */
 int session_lock_delay_reap(struct store_txn *txn, struct session_stamp stamp);

@@ -1,12 +1,12 @@
+/* Implements the session timers as a binary heap ordered by expiry time. An open-addressing hash
+ * table maps a session id to its position in the heap. Both grow by doubling and never shrink. */
+
 #include "session/timers.h"
 
 #include <assert.h>
 #include <stdlib.h>
 
 #include "kv/store.h"
-
-/* Implements the session timers as a binary heap ordered by expiry time. An open-addressing hash
- * table maps a session id to its position in the heap. Both grow by doubling and never shrink. */
 
 enum {
     TIMERS_CAPACITY_MIN = 64, /* number of timers; must be a power of two */

@@ -25,7 +25,8 @@ void session_timers_clear(struct session_timers *timers);
  * timer. Returns 0, or STORE_ENOMEM without changing anything. */
 int session_timers_reset(struct session_timers *timers, const struct uuid *id, uint64_t ttl_ms,
                          uint64_t now_ms);
-/* Removes a session's timer and frees its renewal record. Does nothing if it has no timer. */
+/* Removes a session's timer and frees its renewal record. Does nothing if the session has no
+ * timer. */
 void session_timers_remove(struct session_timers *timers, const struct uuid *id);
 /* Returns true if the session has a timer. */
 bool session_timers_has(const struct session_timers *timers, const struct uuid *id);
@@ -45,8 +46,9 @@ void session_timers_renewed(struct session_timers *timers, const struct uuid *id
  * session's timer is renewed or removed. */
 struct session_renewal *session_timers_last_renewal(struct session_timers *timers,
                                                     const struct uuid *id);
-/* Detaches and returns the renewal record of the timer that expires next, or NULL if it has none.
- * At least one timer must exist. The caller releases the result with free(). */
+/* Removes the renewal record from the timer that expires next, and returns the record. Returns NULL
+ * if that timer has no record. At least one timer must exist. The caller releases the result with
+ * free(). */
 struct session_renewal *session_timers_take_renewal(struct session_timers *timers);
 
 /* Returns when the next timer expires, or UINT64_MAX if there are no timers. */
@@ -55,7 +57,7 @@ uint64_t session_timers_next_ms(const struct session_timers *timers);
  * none has expired. The caller proposes the end of the session, and calls session_timers_retry if
  * the proposal fails. */
 bool session_timers_expire(struct session_timers *timers, uint64_t now_ms, struct uuid *id);
-/* Sets a session's timer to expire at `due_ms`, creating it if necessary. Returns 0, or
+/* Sets a session's timer to expire at `due_ms`, and creates the timer if necessary. Returns 0, or
  * STORE_ENOMEM without changing anything. */
 int session_timers_retry(struct session_timers *timers, const struct uuid *id, uint64_t due_ms);
 /* Postpones all timers by `gap_ms`, to compensate for a pause of the process. Cannot fail. */

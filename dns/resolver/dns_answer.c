@@ -1,4 +1,5 @@
-/* The resolver's entry point: parses a query, dispatches it by target and writes the response. */
+/* The resolver's entry point. It parses a query, runs the lookup that fits the queried name, and
+ * writes the response. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -149,8 +150,8 @@ static void answer_in_domain(struct dns_resolver *r)
     }
 }
 
-/* Prepares the fallback response for a name that we cannot answer ourselves. It is SERVFAIL for
- * reverse names or if recursors are configured, and otherwise REFUSED. */
+/* Prepares the fallback response for a name that this server cannot answer itself. The rcode is
+ * SERVFAIL if the name is a reverse name or recursors are configured. Otherwise it is REFUSED. */
 static void answer_not_ours(struct dns_resolver *r)
 {
     const bool reverse = r->target.kind == DNS_TARGET_REVERSE;

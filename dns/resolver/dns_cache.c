@@ -1,6 +1,6 @@
-/* The per-thread cache. It holds the instances of services that were queried more than once, with
- * everything precomputed that does not depend on the query. dns_reverse.c stores its reverse
- * lookups in the same cache. */
+/* The per-thread cache of service instances. A service is cached once it has been queried more than
+ * once. All values that do not depend on the query are computed in advance. dns_reverse.c stores
+ * its reverse lookups in the same cache. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -86,9 +86,9 @@ void dns_cache_renew(struct dns_cache *cache, struct store_txn *txn)
         memset(&cache->versions, 0xff, sizeof(cache->versions)); /* Matches no real index. */
         return;
     }
-    /* Each cached service is validated when it is queried. A flush is needed only if reverse
-     * lookups are cached, which depend on all nodes, or if the cache is filling up and may hold
-     * services that no longer exist. */
+    /* Each cached service is validated when it is queried, so a flush is needed in only two cases.
+     * First, reverse lookups are cached, and these depend on all nodes. Second, the cache is
+     * filling up and may hold services that no longer exist. */
     if (!versions_alike(&versions, &cache->versions)) {
         if (cache->reverse >= DNS_REVERSE_KEPT || cache->slot_count == DNS_CACHE_SERVICES_MAX ||
             cache->arena_used > DNS_CACHE_BYTES / 2) {
@@ -206,8 +206,8 @@ static_assert(DNS_CACHE_KEYS / 2 >=
                   DNS_CACHE_BYTES / (sizeof(struct dns_instance) + sizeof(struct dns_kept)),
               "half of the keys stay empty");
 
-/* Clears enough of the `keys` hash table for `count` instances, and returns the size of that
- * part. */
+/* Clears as much of the `keys` hash table as `count` instances need. Returns the number of slots
+ * cleared. */
 static size_t keys_begin(struct dns_cache *cache, size_t count)
 {
     size_t key_count = 1;
@@ -220,8 +220,9 @@ static size_t keys_begin(struct dns_cache *cache, size_t count)
     return key_count;
 }
 
-/* Writes an instance's key and returns its size. The key is its address for the given `accept`
- * value, or its SRV key if `accept` is DNS_ACCEPT_COUNT. */
+/* Writes the key by which duplicate instances are detected, and returns the key's size. The key is
+ * the instance's IP address for the address family `accept`. If `accept` is DNS_ACCEPT_COUNT, the
+ * key comes from dns_instance_srv_key instead. */
 static size_t keep_key(const struct dns_instance *instance, int accept,
                        uint8_t key[DNS_SRV_KEY_BYTES_MAX])
 {
@@ -238,8 +239,8 @@ static size_t keep_key(const struct dns_instance *instance, int accept,
     return place->ip.size;
 }
 
-/* Returns the hash slot of the first instance that has the same key as `list[index]`, or the empty
- * slot where that key belongs. */
+/* Returns the hash slot of the first instance that has the same key as `list[index]`. If there is
+ * no such instance, returns the empty slot where the key belongs. */
 static uint32_t *keys_find(struct dns_cache *cache, size_t key_count,
                            const struct dns_instance *list, size_t index, int accept)
 {
@@ -317,8 +318,8 @@ static void keep_find_alone(struct dns_cache *cache, const struct dns_instance *
     }
 }
 
-/* Marks unique SRV keys and addresses. If any instance has a host name, no address is marked,
- * because that instance could end up with another one's address. */
+/* Marks the SRV keys and addresses that only one instance has. If any instance uses a host name, no
+ * address is marked, because the host name could resolve to the address of another instance. */
 static void keep_compare(struct dns_cache *cache, const struct dns_instance *list, size_t count)
 {
     bool hosts = false;
@@ -348,7 +349,7 @@ static bool cache_read(struct dns_cache *cache, struct dns_resolver *r,
         return false;
     }
     while ((rc = dns_reading_next(&reading, r, &instance)) == 0) {
-        /* The catalog has not changed since they were counted. */
+        /* The catalog has not changed since the instances were counted. */
         assert(count < slot->instance_count);
         if (!keep_instance(cache, r, count == 0 ? NULL : &list[count - 1], &instance)) {
             break;
@@ -403,7 +404,7 @@ struct recheck {
 };
 
 /* Rereads the health of the service's instances on one node. The cached instances are sorted by
- * node, so a binary search finds them. */
+ * node, so a binary search finds that node's instances. */
 static bool cache_recheck_node(void *context, struct slice node)
 {
     const struct recheck *recheck = context;
@@ -444,7 +445,8 @@ static bool cache_follow(struct dns_resolver *r, struct dns_cache_slot *slot, bo
     struct recheck recheck = {r, slot};
     const uint64_t index = slot->index;
 
-    /* A mirror may have dropped the service, and the service's index would not show that. */
+    /* A client agent's partial store (the mirror) may have evicted the service without changing the
+     * service's index. */
     if ((!alike && r->view.mirror != NULL) ||
         catalog_index_service(r->txn, slot->service, &slot->index) != 0) {
         return false;
@@ -460,8 +462,8 @@ static bool cache_follow(struct dns_resolver *r, struct dns_cache_slot *slot, bo
     return true;
 }
 
-/* A service is cached on its second query since nodes or services last changed. This avoids useless
- * copying when the catalog changes constantly. */
+/* A service is cached only when it is queried twice without a change of nodes or services in
+ * between. This avoids useless copying when the catalog changes constantly. */
 const struct dns_cache_slot *dns_cache_get(struct dns_cache *cache, struct dns_resolver *r,
                                            struct slice service)
 {

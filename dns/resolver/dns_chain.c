@@ -81,8 +81,8 @@ static struct slice chain_step_service(struct dns_resolver *r, struct chain *cha
 {
     const uint32_t list = ++r->list_count;
     const size_t first = r->instance_count;
-    /* Limit the work, or a service with many instances that all point to another large service
-     * would take seconds to answer. */
+    /* Limit the work. Otherwise a query could take seconds if a service has many instances that all
+     * point to another large service. */
     const size_t count =
         target->matchless || target->datacenter_unknown || r->look_count >= DNS_CHAIN_LOOKS_MAX
             ? 0
@@ -146,7 +146,8 @@ static struct slice chain_step(struct dns_resolver *r, struct chain *chain, stru
         name.labels[name.label_count++] = (uint8_t)at;
     }
     dns_target_parse(r->zone, &name, DNS_ANY, &target);
-    /* The name came from the catalog rather than from a query, so Consul does not escape it. */
+    /* Consul escapes special bytes only in queried names. This name came from the catalog, so it
+     * can still match. */
     target.matchless = false;
     switch (target.kind) {
     case DNS_TARGET_NODE:
@@ -176,8 +177,8 @@ size_t dns_chain_follow(struct dns_resolver *r, struct slice text, bool in_servi
     for (size_t step = 0; step < DNS_CHAIN_STEPS_MAX && text.size > 0; step++) {
         text = chain_step(r, &chain, text);
     }
-    /* Limit each service in the chain as if it had been queried over UDP without EDNS, starting
-     * with the innermost. */
+    /* Limit the number of records for each service in the chain, as if that service had been
+     * queried over UDP without EDNS. Start with the last service. */
     for (size_t i = chain.service_count; i > 0; i--) {
         const size_t begin = chain.service_begins[i - 1];
 

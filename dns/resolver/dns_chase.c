@@ -1,5 +1,5 @@
-/* Extracts records from the recursors' responses for external host names that appear in our own
- * responses. */
+/* Completes responses that contain a host name outside the domain. The records for that name are
+ * copied from a recursor's response. */
 
 #include <assert.h>
 #include <string.h>

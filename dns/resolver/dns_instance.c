@@ -41,7 +41,7 @@ static struct slice tagged_find(struct strings tagged, size_t stride, struct sli
             return address;
         }
         for (size_t i = 2; i < stride; i++) {
-            (void)strings_next(&it, &rest); /* If the list ends here, so does the outer loop. */
+            (void)strings_next(&it, &rest); /* A failure here also ends the outer loop. */
         }
     }
     return SLICE_EMPTY;
@@ -102,8 +102,8 @@ struct dns_place dns_instance_place_plain(const struct dns_instance *instance,
     struct dns_place place = {.kind = DNS_PLACE_NONE};
 
     if (chosen.size == 0) {
-        /* If the instance has its own address in the wrong family, do not fall back to the
-         * node's. */
+        /* If the instance has its own address but in the wrong family, do not fall back to the
+         * node's address. */
         return instance->address.size > 0
                    ? place
                    : dns_node_place(instance->node_address, instance->node_tagged, accept);
@@ -318,9 +318,9 @@ static bool instance_has_tag(const struct dns_instance *instance, struct slice t
                              !(instance->omitted && primary_is_leader_tag(tag)));
 }
 
-/* Chooses the position in r->list for the next instance. Once the list is full, it uses reservoir
- * sampling, so that each of the `*seen` instances has the same chance of being included. Returns
- * false if the instance is to be left out. */
+/* Chooses the position in r->list for the next instance. Once the list is full, the function uses
+ * reservoir sampling, so that each of the `*seen` instances has the same chance of being included.
+ * Returns false if the instance is to be left out. */
 static bool collect_place(struct dns_resolver *r, size_t first, size_t *seen, size_t *index)
 {
     (*seen)++;

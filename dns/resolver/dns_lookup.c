@@ -54,8 +54,9 @@ static size_t service_chain(struct dns_resolver *r, struct slice host, uint32_t 
     return !r->query.edns && count > DNS_CHAIN_SERVICE_RECORDS ? DNS_CHAIN_SERVICE_RECORDS : count;
 }
 
-/* Returns the number of answers worth building, given how many the client can receive. For UDP it
- * is one more than can fit, so that the writer notices that the response is shortened. */
+/* Returns the number of answers to build, which depends on how many the client can receive. For UDP
+ * the result is one more than can fit, so that dns_message_write notices that it has to shorten the
+ * response. */
 static size_t answers_wanted(const struct dns_resolver *r)
 {
     enum { RECORD_BYTES_MIN = 16 };
@@ -139,8 +140,8 @@ static bool srv_is_first(struct dns_resolver *r, const struct dns_instance *inst
            dns_seen_first(r, key, dns_instance_srv_key(instance, key));
 }
 
-/* Returns the target name for an instance's SRV record, or NULL if it has no address or the name is
- * not valid in DNS. */
+/* Returns the target name for an instance's SRV record. Returns NULL if the instance has no address
+ * or the name is not valid in DNS. */
 static struct dns_name *srv_target(struct dns_resolver *r, const struct dns_instance *instance,
                                    const struct dns_place *place, struct dns_name *node)
 {
@@ -317,7 +318,8 @@ void dns_lookup_node(struct dns_resolver *r, const struct dns_target *target)
     node_add_meta(r, &node);
 }
 
-/* Returns the queried name in lower case, which is how the owner of an .addr record is returned. */
+/* Returns the queried name in lower case. The record for an .addr name uses this form as its owner
+ * name. */
 static struct dns_name *lower_question_name(struct dns_resolver *r)
 {
     uint8_t lower[DNS_NAME_BYTES_MAX];
@@ -330,8 +332,8 @@ static struct dns_name *lower_question_name(struct dns_resolver *r)
                                                              : dns_name_make(r, lower, size, NULL);
 }
 
-/* Consul checks the label's length before its digits. A wrong length gives an empty response rather
- * than NXDOMAIN. */
+/* Consul checks the length of the hex label before it checks the digits. A wrong length gives an
+ * empty response rather than NXDOMAIN. */
 static bool address_has_size(const struct dns_target *target)
 {
     return target->shown_size / 2 == 4 || target->shown_size / 2 == 16;

@@ -1,8 +1,9 @@
 /* Writes a response and shortens it to the client's size limit (NOTES-dns-cli, section 6).
  *
  * Service responses are shortened by Consul's rules: first by count if the query has no EDNS, and
- * then by size. In either case the additional section is rebuilt, with one address per target and
- * no metadata. All other responses are cut off at the client's limit, whereas Consul exceeds it. */
+ * then by size. In either case the additional section is rebuilt, with one address per SRV target
+ * and no metadata. All other responses are cut off at the client's limit. Consul sends those
+ * responses in full, even if they exceed the limit. */
 
 #include <assert.h>
 #include <string.h>
@@ -10,9 +11,11 @@
 #include "dns/resolver/dns_resolver.h"
 
 enum {
-    TRUNCATE_STEP_BYTES = 100, /* Within this excess, answers are removed one at a time. */
-    TRUNCATE_GOOD_BYTES = 10,  /* The search stops this close to the limit. */
-    ANSWERS_MANY = 16,         /* With this many answers, estimate the size before writing. */
+    /* If a response is at most this many bytes too large, answers are removed one at a time. */
+    TRUNCATE_STEP_BYTES = 100,
+    /* The binary search stops once the size is within this many bytes of the limit. */
+    TRUNCATE_GOOD_BYTES = 10,
+    ANSWERS_MANY = 16, /* With this many answers, estimate the size before writing. */
 };
 
 /* Describes how much of the response is written. */
@@ -27,7 +30,8 @@ struct counts {
     bool cut; /* An answer or authority record did not fit. */
 };
 
-/* Records which of our names already appear in the question, so that they can be compressed. */
+/* Records which of the zone's names already appear in the question, so that the response can use
+ * compression pointers to them. */
 static void place_question_names(struct dns_resolver *r)
 {
     const struct dns_name_text *name = &r->query.name;
@@ -39,7 +43,8 @@ static void place_question_names(struct dns_resolver *r)
     if (!r->target.in_domain || domain_size == 1) { /* Compressing the root would not save space. */
         return;
     }
-    /* The case must match too, or our names would take on the client's spelling. */
+    /* The case must match too. Otherwise compressed names in the response would appear in the
+     * client's mix of upper and lower case. */
     const size_t domain_at = name->size - domain_size;
 
     if (memcmp(name->wire + domain_at, zone->domain.wire, domain_size) != 0) {
@@ -86,8 +91,8 @@ static bool put_meta(struct dns_writer *writer, const struct dns_record *srv, ui
     return true;
 }
 
-/* Writes all additional records of an SRV record, even if its target is a repeat. Used when the
- * response is not shortened. */
+/* Writes all additional records of an SRV record, even if an earlier SRV record has the same
+ * target. Used when the response is not shortened. */
 static bool put_glue_whole(const struct dns_resolver *r, struct dns_writer *writer,
                            const struct dns_record *srv, uint16_t *count)
 {
@@ -117,8 +122,8 @@ static bool put_glue_remade(const struct dns_resolver *r, struct dns_writer *wri
     return true;
 }
 
-/* Returns true for the first SRV record with each target. `mark` must be unique to this pass over
- * the records. */
+/* Returns true if `srv` is the first SRV record with its target name. `mark` must be a number that
+ * is unique to the current pass over the records. */
 static bool target_is_first(const struct dns_record *srv, uint64_t mark)
 {
     struct dns_name *target = srv->srv.target; /* Equal names share one object. */
@@ -151,7 +156,8 @@ static void put_additionals(struct dns_resolver *r, struct dns_writer *writer,
     }
 }
 
-/* Writes the header without flags and counts, the question, and as many records as fit. */
+/* Writes the header, the question, and as many records as fit. The header's flags and counts are
+ * not filled in yet. */
 static struct counts put_message(struct dns_resolver *r, struct dns_writer *writer,
                                  const struct layout *layout)
 {
@@ -190,9 +196,9 @@ static size_t measure(struct dns_resolver *r, const struct layout *layout)
 }
 
 /* Sets r->sums[n] to the size of a shortened response with n answers, for all n in one pass. This
- * works only for address records and for SRV records that point to a single address; otherwise it
- * returns false. The sizes are exact up to DNS_POINTER_OFFSET_MAX, and may be too small beyond
- * it. */
+ * works only if each answer is an address record, or an SRV record whose target has a single
+ * address. Otherwise the function returns false. Sizes up to DNS_POINTER_OFFSET_MAX are exact.
+ * Larger sizes may be underestimated. */
 static bool sums_make(struct dns_resolver *r, bool compress)
 {
     enum { HEAD_BYTES = 10, SRV_BYTES = 6, POINTER_BYTES = 2, QUESTION_BYTES = 4 };
@@ -279,16 +285,16 @@ static size_t layout_search(struct dns_resolver *r, const struct layout *layout,
     return low;
 }
 
-/* Reduces the number of answers by size, as Consul does. `bytes_max` is the client's limit, and
- * `bytes_soft` is the slightly lower size to aim for. */
+/* Removes answers until the response is small enough, as Consul does. `bytes_max` is the client's
+ * limit, and `bytes_soft` is the slightly lower size to aim for. */
 static void layout_fit(struct dns_resolver *r, struct layout *layout, size_t bytes_max,
                        size_t bytes_soft)
 {
     const bool summed = sums_are_of_use(layout, bytes_max) && sums_make(r, layout->compress);
     size_t size = bytes_max + TRUNCATE_STEP_BYTES + 1;
 
-    /* The full response is at least as large as r->sums says, so measure only if it might be near
-     * the limit. */
+    /* r->sums is a lower bound on the size of the full response. Measure the exact size only if
+     * that bound is not already far above the limit. */
     if (!summed || r->sums[layout->answers] < size) {
         size = layout->remade ? shortened_size(r, layout, summed) : measure(r, layout);
     }

@@ -1,5 +1,6 @@
-/* The resolver's view of a client agent's mirror: it records which entries queries use, and which
- * entry is missing to answer the current query. */
+/* Connects the resolver to a client agent's mirror, which is a store that holds only the queried
+ * parts of the catalog. This file records which mirror entries are in use, and which entry the
+ * current query lacks. */
 
 #include <assert.h>
 #include <stdatomic.h>
@@ -7,7 +8,7 @@
 
 #include "dns/resolver/dns_resolver.h"
 
-/* All addresses form a single mirror entry, so they share a slot. */
+/* All addresses are stored in a single mirror entry, so they share one hash slot. */
 size_t dns_mirror_slot(enum dns_mirror_kind kind, struct slice name)
 {
     const uint32_t hash = kind == DNS_MIRROR_ADDRESS ? 0 : dns_hash(name.data, name.size);
@@ -40,7 +41,7 @@ bool dns_mirror_has(struct dns_resolver *r, enum dns_mirror_kind kind, struct sl
         return true;
     }
     if (!view->missing) {
-        assert(name.size < sizeof(view->name)); /* The name came from a DNS name. */
+        assert(name.size < sizeof(view->name)); /* The name is part of a DNS name, so it fits. */
         view->missing = true;
         view->kind = kind;
         view->name_size = name.size;

@@ -1,5 +1,5 @@
-/* Parses queried names, both those in the domain and reverse names, to find out what they refer to
- * (NOTES-dns-cli, section 3). */
+/* Parses a queried name to find out what it refers to. The name may be in the domain or be a
+ * reverse name (NOTES-dns-cli, section 3). */
 
 #include <arpa/inet.h>
 #include <assert.h>

@@ -67,9 +67,9 @@ struct dns_name *dns_name_make(struct dns_resolver *r, const uint8_t *labels, si
     return NULL;
 }
 
-/* Removes the parent's own labels from the end of `labels` by reducing `*size`. Returns false if
- * they are not there or nothing would remain. `text` is the dotted form of `labels`, and is used to
- * check for a label boundary. */
+/* Checks whether `labels` ends in parent->labels, and if so, cuts off that suffix by reducing
+ * `*size`. Returns false if the suffix is missing or nothing would remain. `text` is the dotted
+ * form of `labels`, and is used to check for a label boundary. */
 static bool labels_take_end(const uint8_t *labels, size_t *size, struct slice text,
                             const struct dns_name *parent)
 {
@@ -85,9 +85,9 @@ static bool labels_take_end(const uint8_t *labels, size_t *size, struct slice te
     return true;
 }
 
-/* Returns the longest of the zone's names that `labels` ends in, and removes that suffix from
- * `*size`. This makes equal names share one object, however they were built. Returns NULL for a
- * name outside the domain. */
+/* Returns the longest of the zone's names that is a suffix of `labels`, and reduces `*size` by the
+ * length of that suffix. As a result, equal names share one object, no matter how they were built.
+ * Returns NULL for a name outside the domain. */
 static struct dns_name *zone_parent(struct dns_zone *zone, const uint8_t *labels, size_t *size,
                                     struct slice text)
 {

@@ -58,7 +58,8 @@ struct dns_zone {
     struct dns_name addr_name;
     struct dns_name server_name;  /* ns.domain */
     struct dns_name mailbox_name; /* hostmaster.domain */
-    /* Contiguous copies of node_name and addr_name, for SRV targets, which are not compressed. */
+    /* Contiguous copies of node_name and addr_name. They are used to write SRV targets, which are
+     * never compressed. */
     uint8_t node_flat[DNS_NAME_BYTES_MAX];
     uint8_t addr_flat[DNS_NAME_BYTES_MAX];
 };
@@ -68,9 +69,10 @@ struct dns_zone {
 struct dns_zone *dns_zone_new(const struct dns_config *config);
 /* Frees a zone. Accepts NULL, so that it can be used on error paths. */
 void dns_zone_free(struct dns_zone *zone);
-/* Returns the TTL for a service's records: that of an exact entry, else that of the longest
- * matching prefix, else 0. `service` must be in lower case. As in Consul, an entry with upper-case
- * letters never matches. */
+/* Returns the TTL for a service's records, according to dns_config.service_ttl. An entry with the
+ * exact name takes precedence over the entry with the longest matching prefix. The TTL is 0 if no
+ * entry matches. `service` must be in lower case. As in Consul, an entry with upper-case letters
+ * never matches. */
 uint32_t dns_zone_service_ttl_s(const struct dns_zone *zone, struct slice service);
 /* Returns the maximum number of answers to a service query over UDP without EDNS. */
 size_t dns_zone_udp_answers_max(const struct dns_zone *zone);
@@ -97,7 +99,9 @@ struct dns_target {
     struct slice tag; /* Empty if no tag was given. */
     struct slice node;
     struct slice address; /* The address as hexadecimal digits. */
-    size_t shown_size; /* Total length of the labels above after Consul's escaping, without dots. */
+    /* Total length of the labels in the four slices above, excluding dots. Bytes that Consul
+     * escapes count with their escaped length. */
+    size_t shown_size;
 };
 
 /* Works out what a queried name refers to. The query's `type` matters because SRV queries may omit
@@ -120,8 +124,8 @@ bool dns_ip_from_reverse(const struct dns_name_text *name, struct dns_ip *out);
 /* --- the resolver --- */
 
 enum {
-    /* Maximum number of a service's instances that one query considers. Beyond it, a random sample
-     * is used. */
+    /* Maximum number of a service's instances that one query considers. If the service has more,
+     * the query uses a random sample. */
     DNS_INSTANCES_MAX = 16384,
     /* Maximum number of answer records built for a response; 4096 A records fill a message. */
     DNS_ANSWERS_MAX = 4608,
@@ -130,8 +134,8 @@ enum {
     DNS_AUTHORITY_MAX = 4, /* Maximum number of authority records: an SOA or three name servers. */
     /* Maximum number of other additional records: node metadata and addresses of name servers. */
     DNS_ADDITIONAL_MAX = 1024,
-    /* Maximum number of non-passing service checks tracked per node. Any further ones count against
-     * the whole node. */
+    /* Maximum number of non-passing service checks tracked per node. Further checks are treated as
+     * checks of the whole node. */
     DNS_NODE_CHECKS_MAX = 1024,
     DNS_ARENA_BYTES = 1 << 20, /* Memory for the names of one response. */
     DNS_NAME_SLOTS = 1 << 14,  /* Size of the `names` and `seen` hash tables; a power of two. */
@@ -140,7 +144,8 @@ enum {
     DNS_CHAIN_RECORDS_MAX = 64,
     /* Maximum number of instances examined for the CNAME chains of one response. */
     DNS_CHAIN_LOOKS_MAX = 1 << 18,
-    /* An instance read from the store rather than the cache counts this many times. */
+    /* Reading an instance from the store rather than the cache counts as this many instances
+     * towards DNS_CHAIN_LOOKS_MAX. */
     DNS_CHAIN_READ_LOOKS = 16,
     /* Records kept after a service's CNAME when the query has no EDNS. */
     DNS_CHAIN_SERVICE_RECORDS = 5,
@@ -163,7 +168,8 @@ enum dns_accept { DNS_ACCEPT_V4, DNS_ACCEPT_V6, DNS_ACCEPT_ANY, DNS_ACCEPT_COUNT
 /* The address of an instance or node: an IP address, a host name or nothing. */
 struct dns_place {
     enum { DNS_PLACE_NONE, DNS_PLACE_IP, DNS_PLACE_HOST } kind;
-    bool own; /* Not the node's main address, so an SRV record uses a hex .addr name for it. */
+    /* The address is not the node's main address, so the SRV target is a hex .addr name. */
+    bool own;
     struct dns_ip ip;
     struct slice host;
 };
@@ -188,7 +194,7 @@ struct dns_kept {
 /* A service instance. Its slices borrow from the cache if `kept` is set, and otherwise from the
  * transaction. */
 struct dns_instance {
-    uint32_t node_index; /* Equal for the instances of a service that are on the same node. */
+    uint32_t node_index; /* Within one service, instances on the same node have the same value. */
     uint32_t port;
     uint32_t weight;
     enum dns_check_state state;
@@ -203,8 +209,9 @@ struct dns_instance {
     struct dns_kept *kept; /* NULL if the instance was read from the store for this query. */
 };
 
-/* Each thread has a cache of decoded service instances. The catalog's indexes show whether a cached
- * service is still valid. When only checks have changed, just the affected nodes are read again. */
+/* Each thread has a cache of decoded service instances. The catalog's Raft indexes show whether a
+ * cached service is still up to date. If only checks have changed, only the affected nodes are read
+ * again. */
 enum {
     /* Maximum number of services in a DNS thread's cache. */
     DNS_CACHE_SERVICES_MAX = 512,
@@ -215,7 +222,7 @@ enum {
     DNS_REVERSE_SLOTS = 1 << 14, /* Must be a power of two. */
 };
 
-/* The indexes of the catalog's tables. */
+/* The Raft index of the last change to each catalog table. */
 struct dns_versions {
     uint64_t nodes, services, checks;
 };
@@ -234,8 +241,8 @@ struct dns_cache_slot {
     size_t bytes;   /* Arena space used by the instances. */
 };
 
-/* A cached reverse lookup: the name of the first node with this address, or else of the first
- * service. */
+/* A cached reverse lookup. It holds the name of the first node with this address or, if there is no
+ * such node, the name of the first service with this address. */
 struct dns_reverse {
     struct dns_reverse *next; /* The next entry in the same bucket. */
     struct dns_ip ip;
@@ -248,9 +255,9 @@ struct dns_cache {
     uint64_t txn_id; /* The store_read_id at which `versions` was read. */
     size_t slot_count;
     size_t arena_used;
-    size_t arena_dropped; /* The part of arena_used that holds invalidated instances. */
+    size_t arena_dropped; /* The part of arena_used that holds outdated instances. */
     struct dns_cache_slot slots[DNS_CACHE_SLOTS];
-    /* Hash table for finding duplicate instances; holds index + 1. */
+    /* Hash table for finding duplicate instances. A used slot holds the instance's index plus 1. */
     uint32_t keys[DNS_CACHE_KEYS];
     enum { DNS_REVERSE_UNASKED, DNS_REVERSE_ASKED, DNS_REVERSE_KEPT, DNS_REVERSE_REFUSED } reverse;
     struct dns_reverse *reverse_slots[DNS_REVERSE_SLOTS]; /* Valid in state DNS_REVERSE_KEPT. */
@@ -278,12 +285,12 @@ struct dns_wanted {
 
 enum { DNS_ASKED_SLOTS = 4096 /* Must be a power of two. */ };
 
-/* The state that a resolver needs to answer from a mirror. */
+/* The state that a resolver needs to answer from a client agent's partial store (the mirror). */
 struct dns_mirror_view {
     const struct dns_mirror *mirror; /* NULL if the store has the whole catalog. */
     _Atomic uint32_t *asked; /* Time of each entry's last query, indexed by dns_mirror_slot. */
     uint32_t now_s;          /* The current time, from CLOCK_MONOTONIC. */
-    /* The first mirror entry that was missing for the last response. */
+    /* Describes the first mirror entry that the last response needed but did not find. */
     bool missing;
     enum dns_mirror_kind kind;
     size_t name_size;
@@ -315,19 +322,20 @@ struct dns_resolver {
     bool edns_echo;
     bool from_store; /* The response depends on the store. */
 
-    /* What the recursors should be asked. The response is still usable if none of them replies. */
+    /* The queries that should be sent to the recursors. The response is usable even if no recursor
+     * replies. */
     bool forward; /* The whole query should be forwarded. */
     size_t wanted_count;
     struct dns_wanted wanted[DNS_CHASED_MAX];
-    /* The recursors' responses. The caller sets these before it resolves the query again. */
+    /* The recursors' responses. The caller sets these fields before resolving the query again. */
     const struct dns_chased *chased;
     size_t chased_count;
     struct dns_cache *cache; /* Optional. The caller owns it and calls dns_cache_renew. */
-    /* Set up by the caller; the resolver fills in the missing entry. */
+    /* The caller initializes this. The resolver records in it which mirror entry is missing. */
     struct dns_mirror_view view;
 
-    /* `message` counts responses, and `pass` counts attempts to write or measure one. Data tagged
-     * with an older number is ignored, so it never has to be cleared. */
+    /* `message` counts responses, and `pass` counts attempts to write or measure a response. Data
+     * that is tagged with an older count is ignored, so tables never have to be cleared. */
     uint64_t message;
     uint64_t pass;
 
@@ -337,7 +345,7 @@ struct dns_resolver {
     size_t additional_count;
     size_t instance_count;
     size_t look_count; /* Instances examined for CNAME chains; see DNS_CHAIN_LOOKS_MAX. */
-    /* Number of address lists in CNAME chains; each is deduplicated separately. */
+    /* Number of address lists in CNAME chains. Duplicates are removed from each list separately. */
     uint32_t list_count;
     size_t arena_used;
     size_t bad_check_count;
@@ -349,7 +357,7 @@ struct dns_resolver {
     struct dns_record glue[DNS_GLUE_MAX];
     struct dns_record authority[DNS_AUTHORITY_MAX];
     struct dns_record additional[DNS_ADDITIONAL_MAX];
-    /* The healthy instances, shuffled as they are drawn. */
+    /* The healthy instances. dns_instances_draw shuffles them step by step. */
     struct dns_instance *list[DNS_INSTANCES_MAX];
     struct dns_instance instances[DNS_INSTANCES_MAX];
     struct dns_bad_check bad_checks[DNS_NODE_CHECKS_MAX];
@@ -364,8 +372,9 @@ struct dns_resolver *dns_resolver_new(void);
 /* Frees a resolver, but not its cache. Accepts NULL. */
 void dns_resolver_free(struct dns_resolver *resolver);
 
-/* Like dns_answer in dns.h, but uses an existing resolver and zone, and does not allocate.
- * Afterwards `forward`, `wanted` and `view.missing` say what the response still lacks. */
+/* Like dns_answer in dns.h, but uses an existing resolver and zone, and does not allocate. After
+ * the call, the resolver's fields `forward`, `wanted` and `view.missing` describe what the response
+ * still lacks. */
 size_t dns_resolver_answer(struct dns_resolver *resolver, struct dns_zone *zone,
                            struct store_txn *txn, const void *query, size_t query_size, bool tcp,
                            uint64_t now_s, uint64_t *random, void *out, size_t out_bytes);
@@ -387,29 +396,32 @@ void dns_cache_flush(struct dns_cache *cache);
  * must read the store instead. */
 const struct dns_cache_slot *dns_cache_get(struct dns_cache *cache, struct dns_resolver *r,
                                            struct slice service);
-/* Records that a service with `count` instances was queried, so that the next query caches it.
- * Names without instances are not recorded, because clients can invent any number of those. */
+/* Records that a service with `count` instances was queried, so that the next query caches the
+ * service. A name without instances is not recorded, because clients can invent any number of such
+ * names. */
 void dns_cache_note(struct dns_cache *cache, struct slice service, size_t count);
 
 /* Allocates `size` bytes that are valid until the cache is flushed. Returns NULL if the cache is
  * full. */
 void *dns_cache_take(struct dns_cache *cache, size_t size);
-/* Creates the name `text` under `parent` in the cache's memory. Sets *out to NULL if that is not a
- * valid DNS name. Returns false if the cache is full. */
+/* Creates the DNS name `text`.`parent` in the cache's memory. Sets *out to NULL if the result is
+ * not a valid DNS name. Returns false if the cache is full. */
 bool dns_cache_name(struct dns_cache *cache, struct slice text, struct dns_name *parent,
                     struct dns_name **out);
 
 /* --- dns_mirror_view.c --- */
 
-/* Returns the index in dns_mirror_view.asked that holds the last use of a mirror entry. */
+/* Returns the position in dns_mirror_view.asked that holds the time of the last query for a mirror
+ * entry. */
 size_t dns_mirror_slot(enum dns_mirror_kind kind, struct slice name);
 
-/* Records the time at which a mirror entry was queried, so that the mirror keeps it. Does nothing
- * without a mirror. */
+/* Records the time at which a mirror entry was queried, so that the entry is not evicted. Does
+ * nothing if the store is not a mirror. */
 void dns_mirror_note(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name);
-/* Returns true if the store is not a mirror, or has the entry. In the latter case it fills in
- * `out`, which may be NULL. Otherwise it records the entry as missing and fails the response. A
- * missing address does not fail the response, because a recursor may know it. */
+/* Returns true if the store can answer for this name. A store with the whole catalog always can. A
+ * mirror can if it has the entry, and the entry is then copied to `out` (which may be NULL). If the
+ * entry is missing, records it in r->view and sets r->failed. A missing reverse lookup entry does
+ * not set r->failed, because a recursor may know the address. */
 bool dns_mirror_has(struct dns_resolver *r, enum dns_mirror_kind kind, struct slice name,
                     struct dns_mirrored *out);
 
@@ -429,18 +441,20 @@ int dns_reading_begin(struct dns_reading *reading, struct dns_resolver *r, struc
 /* Reads the next instance that the DNS token may see. `out` borrows from the transaction. Returns
  * STORE_ENOTFOUND at the end. */
 int dns_reading_next(struct dns_reading *reading, struct dns_resolver *r, struct dns_instance *out);
-/* Returns true if `rc` is 0. Any store error other than STORE_ENOTFOUND also fails the response. */
+/* Returns true if `rc` is 0. For any store error other than STORE_ENOTFOUND, also sets r->failed,
+ * so that the response is SERVFAIL. */
 bool dns_store_read_ok(struct dns_resolver *r, int rc);
-/* Returns true if ACLs are disabled or the DNS token is known. Otherwise it fails the response. */
+/* Returns true if ACLs are disabled or the DNS token is known. Otherwise sets r->failed, so that
+ * the response is SERVFAIL. */
 bool dns_token_ok(struct dns_resolver *r);
-/* Returns true if the instance may be returned: it is not critical and, with only_passing, it is
- * passing. */
+/* Returns true if the instance is healthy enough to appear in a response. It must not be critical.
+ * With only_passing, it must be passing. */
 bool dns_instance_is_healthy(const struct dns_resolver *r, const struct dns_instance *instance);
 /* Returns the address families that a query of this type accepts. */
 enum dns_accept dns_accept_of(uint16_t type);
-/* Chooses an address as Consul does: lan_ipv6, then lan_ipv4, then the plain address, skipping
- * those of a family that is not accepted. `stride` is the number of strings per entry in `tagged`.
- * The result borrows from the arguments, and is empty if no address qualifies. */
+/* Chooses an address in Consul's order: lan_ipv6, then lan_ipv4, then the plain address. Addresses
+ * of a family that `accept` excludes are skipped. `stride` is the number of strings per entry in
+ * `tagged`. The result borrows from the arguments, and is empty if no address qualifies. */
 struct slice dns_address_choose(struct slice plain, struct strings tagged, size_t stride,
                                 enum dns_accept accept);
 /* Chooses and parses a node's address. A host name in the result borrows from the arguments. */
@@ -450,9 +464,9 @@ struct dns_place dns_node_place(struct slice address, struct strings tagged,
  * node. A host name in the result borrows from the instance. */
 struct dns_place dns_instance_place_plain(const struct dns_instance *instance,
                                           enum dns_accept accept);
-/* Like dns_instance_place_plain, for a query of `type` for the name `wire`. If the instance's
- * address is the queried name itself, its node's IP address is used instead. The result points to
- * `scratch` or into the cache. */
+/* Like dns_instance_place_plain, for a query with the given `type` and the name `wire`. If the
+ * instance's address is the queried name itself, the node's IP address is used instead. The result
+ * points to `scratch` or into the cache. */
 const struct dns_place *dns_instance_place(const struct dns_instance *instance, uint16_t type,
                                            const uint8_t *wire, size_t wire_size,
                                            struct dns_place *scratch);
@@ -472,8 +486,8 @@ struct dns_name *dns_instance_ip_name(struct dns_resolver *r, const struct dns_i
 /* Appends the healthy instances of a service to r->list, and returns their number. A nonempty `tag`
  * selects only instances with that tag. Errors set r->failed. */
 size_t dns_instances_collect(struct dns_resolver *r, struct slice service, struct slice tag);
-/* Returns the instance at position `index` in a random order of the `count` instances that start at
- * r->list[first]. Call it with index 0, 1, 2 and so on. Each call performs one step of a
+/* Returns the next instance in a random order, drawn from the `count` instances that start at
+ * r->list[first]. Call it with `index` 0, 1, 2 and so on. Each call performs one step of a
  * Fisher-Yates shuffle, so no time is spent on instances that do not fit in the response. */
 const struct dns_instance *dns_instances_draw(struct dns_resolver *r, size_t first, size_t index,
                                               size_t count);
@@ -515,14 +529,14 @@ bool dns_lookup_reverse(struct dns_resolver *r);
 /* Allocates `size` bytes that are valid for the current response. Returns NULL if the arena is
  * full. */
 void *dns_arena_take(struct dns_resolver *r, size_t size);
-/* Returns the name that consists of a copy of `labels` under `parent`, valid for the current
- * response. Equal arguments yield the same object, which makes compression work. Returns NULL if
- * the arena is full or the name is too long. */
+/* Returns the name that consists of `labels` followed by `parent`. The labels are copied, and the
+ * name lives as long as the current response. Equal arguments yield the same object, as name
+ * compression requires. Returns NULL if the arena is full or the name is too long. */
 struct dns_name *dns_name_make(struct dns_resolver *r, const uint8_t *labels, size_t size,
                                struct dns_name *parent);
-/* Like dns_name_make, but takes text such as "a.b". If `parent` is NULL, the text is absolute, and
- * a suffix that matches one of the zone's names is shared with it. Also returns NULL for an invalid
- * name. */
+/* Like dns_name_make, but takes text such as "a.b". If `parent` is NULL, the text is a complete
+ * name. If such a name ends in one of the zone's names, that zone name becomes its parent. Also
+ * returns NULL for an invalid name. */
 struct dns_name *dns_name_from_text(struct dns_resolver *r, struct slice text,
                                     struct dns_name *parent);
 /* Maximum size of an address label: the length byte and two digits per address byte. */
@@ -537,8 +551,8 @@ uint32_t dns_hash(const void *bytes, size_t size);
 /* Returns true the first time that `key` is passed for the current response. Returns false for a
  * repeated key, or if memory runs out. */
 bool dns_seen_first(struct dns_resolver *r, const void *key, size_t size);
-/* Like dns_seen_first, for an address within one list. List 0 is the answer section, and lists in
- * CNAME chains are numbered with `list_count`. */
+/* Like dns_seen_first, but detects a repeated address within the list numbered `list`. List 0 is
+ * the answer section. The address lists of CNAME chains take their numbers from r->list_count. */
 bool dns_seen_address_first(struct dns_resolver *r, uint32_t list, const struct dns_ip *ip);
 /* Returns an A or AAAA record, depending on the family of `ip`. */
 struct dns_record dns_record_address(struct dns_name *owner, uint32_t ttl_s,
@@ -563,9 +577,9 @@ size_t dns_random_below(struct dns_resolver *r, size_t bound);
 
 /* --- dns_chase.c --- */
 
-/* Writes up to `records_max` records from a recursor's response for an external name to `records`,
- * and returns their number. If the name has not been resolved yet, adds it to r->wanted and returns
- * 0. With `addresses_only`, only CNAME, A and AAAA records are used. */
+/* Copies the records for a name outside the domain from a recursor's response to `records`. Returns
+ * the number of records, at most `records_max`. If the name has not been resolved yet, adds it to
+ * r->wanted and returns 0. With `addresses_only`, only CNAME, A and AAAA records are used. */
 size_t dns_chase(struct dns_resolver *r, const struct dns_name_text *name, bool addresses_only,
                  struct dns_record *records, size_t records_max);
 

@@ -1,5 +1,6 @@
-/* Reverse lookups (NOTES-dns-cli, section 5). An address resolves to the first node that has it, or
- * else to the first service that has it as its own address. */
+/* Reverse lookups (NOTES-dns-cli, section 5). An address resolves to the first node with that
+ * address. If there is no such node, it resolves to the first service that was registered with that
+ * address. */
 
 #include <arpa/inet.h>
 #include <string.h>
@@ -72,7 +73,8 @@ static struct dns_reverse **reverse_find(struct dns_cache *cache, const struct d
     return at;
 }
 
-/* Caches the name for an address, unless it already has one. Returns false if the cache is full. */
+/* Caches the name for an address, unless the address is already cached. Returns false if the cache
+ * is full. */
 static bool reverse_keep(struct dns_cache *cache, struct slice address, struct slice text,
                          struct dns_name *parent)
 {
@@ -90,7 +92,7 @@ static bool reverse_keep(struct dns_cache *cache, struct slice address, struct s
     if (!dns_cache_name(cache, text, parent, &name)) {
         return false;
     }
-    if (name == NULL) { /* Skip an invalid DNS name, so that a later one can be used. */
+    if (name == NULL) { /* Skip an invalid DNS name. A later name for this address may be valid. */
         return true;
     }
     struct dns_reverse *entry = dns_cache_take(cache, sizeof(*entry));
@@ -143,9 +145,9 @@ static bool reverse_keep_services(struct dns_cache *cache, struct dns_resolver *
     return rc == STORE_ENOTFOUND;
 }
 
-/* Returns true if reverse lookups can be answered from the cache. All addresses are cached on the
- * second reverse query since the catalog last changed. Without the cache, each unknown address
- * costs a scan of all nodes and services. */
+/* Returns true if reverse lookups can be answered from the cache. The second reverse query after a
+ * catalog change loads all addresses into the cache. Without the cache, each unknown address costs
+ * a scan of all nodes and services. */
 static bool reverse_is_kept(struct dns_cache *cache, struct dns_resolver *r)
 {
     const size_t arena_used = cache->arena_used;

@@ -9,7 +9,8 @@
 
 #include "dns/resolver/dns_resolver.h"
 
-/* Copies strings consecutively into one block. If `at` is NULL, it only adds up their sizes. */
+/* Copies strings one after another into a block of memory. If `at` is NULL, the copier only adds up
+ * their sizes. */
 struct string_copier {
     char *at;
     size_t size;
@@ -73,8 +74,8 @@ static struct dns_name zone_name(const char *labels, struct dns_name *parent)
         .labels = (const uint8_t *)labels, .size = (uint16_t)strlen(labels), .parent = parent};
 }
 
-/* Stores a contiguous copy of the name in `flat`. A name that does not fit is skipped; no name
- * under it can be valid, so it is never written. */
+/* Stores a contiguous copy of the name in `flat`. A name that is too long is skipped. That is safe,
+ * because all of its subdomains are too long as well and are never written. */
 static void zone_flatten(struct dns_name *name, uint8_t flat[DNS_NAME_BYTES_MAX])
 {
     struct dns_writer writer = {.data = flat, .limit = DNS_NAME_BYTES_MAX};
@@ -121,7 +122,7 @@ static bool zone_names(struct dns_zone *zone)
     zone_flatten(&zone->addr_name, zone->addr_flat);
     zone->server_name = zone_name("\2ns", &zone->domain_name);
     zone->mailbox_name = zone_name("\12hostmaster", &zone->domain_name);
-    /* Every SOA record needs it. */
+    /* Every SOA record contains the mailbox name, so that name must be valid. */
     return dns_name_size(&zone->mailbox_name) <= DNS_NAME_BYTES_MAX;
 }
 

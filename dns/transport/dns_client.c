@@ -1,4 +1,4 @@
-/* Saves the sender of a query that has to wait, and sends it the response later. */
+/* Saves the sender of a query that has to wait, so that the response can be sent later. */
 
 #include <assert.h>
 #include <string.h>
@@ -84,7 +84,7 @@ void dns_client_answer(struct dns_worker *worker, struct dns_client *client,
     worker->confirming = false;
     if (answer_size > 0) {
         dns_client_send(worker, client, answer_size);
-    } else { /* The query is waiting again, with its own copy of the client. */
+    } else { /* The query waits again, and the new wait has saved its own copy of the client. */
         dns_client_drop(client);
     }
 }

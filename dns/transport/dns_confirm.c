@@ -1,6 +1,6 @@
-/* Parks queries until the store has been brought up to date. This is needed if allow_stale is false
- * or the store is older than max_stale. One confirmation serves all queries that are waiting, and
- * each is then resolved again. */
+/* Holds back ("parks") queries until the store has been brought up to date with the cluster. Such
+ * an update is called a confirmation. It is needed if allow_stale is false or the store is older
+ * than max_stale. One confirmation serves all parked queries, which are then resolved again. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -10,17 +10,19 @@
 #include "dns/transport/dns_server_internal.h"
 
 struct parked {
-    uint64_t ticket; /* The confirmation that the query waits for; 0 if the slot is free. */
+    /* Sequence number of the store update that the query waits for; 0 if the slot is free. */
+    uint64_t ticket;
     struct dns_client client;
     size_t size;
     uint8_t query[DNS_UDP_QUERY_BYTES_MAX];
 };
 
-/* A ring buffer of parked queries. Tickets only increase, so confirmed queries are always at the
- * front. */
+/* A ring buffer of queries that wait for an update of the store. Their ticket numbers only
+ * increase, so the queries that can be answered are always at the front. */
 struct dns_confirmer {
     size_t first, count;
-    /* Stored apart from the large entries of `parked` so that they can be scanned quickly. */
+    /* The hashes are kept outside the large `parked` entries, so that they can be scanned
+     * quickly. */
     uint32_t client_hashes[DNS_PARKED_MAX];
     struct parked parked[DNS_PARKED_MAX];
 };
@@ -39,7 +41,7 @@ bool dns_confirm_is_needed(const struct dns_worker *worker)
 {
     const struct dns_config *config = &worker->zone->config;
 
-    if (worker->confirming) { /* This query has already waited for a confirmation. */
+    if (worker->confirming) { /* This query has already waited for a store update. */
         return false;
     }
     return config->confirm_always ||
@@ -79,8 +81,8 @@ bool dns_confirm_begin(struct dns_worker *worker, const struct dns_asker *asker,
     dns_client_keep(&parked->client, asker);
     parked->size = size;
     memcpy(parked->query, query, size);
-    /* Take the ticket before calling `confirm`, so that the confirmation starts after this query
-     * arrived. */
+    /* Take the ticket number before calling `confirm`, so that the store update with that number
+     * starts after this query arrived. */
     parked->ticket = atomic_fetch_add(&server->confirm_wanted, 1) + 1;
     server->confirm(server->context);
     return true;
@@ -91,8 +93,8 @@ void dns_confirm_serve(struct dns_worker *worker)
     struct dns_server *server = worker->server;
     struct dns_confirmer *confirmer = worker->confirmer;
 
-    /* Load `done` first. The writer stores `good` first, so a ticket that is done but not good has
-     * really failed. */
+    /* Load `done` before `good`. dns_server_confirm stores them in the opposite order, so a ticket
+     * number above `good` and up to `done` has really failed. */
     const uint64_t done = atomic_load(&server->confirm_done);
     const uint64_t good = atomic_load(&server->confirm_good);
 
@@ -166,6 +168,6 @@ void dns_server_set_fresh(struct dns_server *dns, uint64_t at_ms)
     uint64_t before = atomic_load(&dns->fresh_ms);
 
     while (at_ms > before && !atomic_compare_exchange_weak(&dns->fresh_ms, &before, at_ms)) {
-        /* The failed exchange has reloaded `before`. */
+        /* The failed compare-exchange has updated `before`. */
     }
 }

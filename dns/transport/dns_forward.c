@@ -1,7 +1,7 @@
-/* Manages the queries that wait for recursors. There are two kinds: client queries that are
- * forwarded unchanged, and lookups of external host names that appear in our own responses
- * ("chases"). This file enforces the limits and chooses the next recursor; dns_upstream.c talks to
- * a single one. */
+/* Manages the queries that wait for recursors. There are two kinds. A client's query may be
+ * forwarded unchanged. A "chase" is this server's own query for an external host name that appears
+ * in a response. This file enforces the limits and chooses the next recursor. dns_upstream.c
+ * communicates with the chosen recursor. */
 
 #include <assert.h>
 #include <errno.h>
@@ -20,14 +20,15 @@ struct job;
 
 /* One query to the recursors, which are tried in order. */
 struct forward {
-    struct dns_upstream upstream; /* In state WAITING while this is in the deadline list. */
+    /* Its state is WAITING while this struct is in the deadline list. */
+    struct dns_upstream upstream;
     enum dns_upstream_kind kind;
     struct job *job;
     struct forward *next_free;
     struct forward *sooner, *later; /* List of outstanding attempts, ordered by deadline. */
     uint64_t deadline_ms;
     size_t recursor_tries; /* Number of recursors that have failed or were skipped. */
-    uint8_t *answer;       /* The response to a chase; owned. */
+    uint8_t *answer;       /* The response to our query for an external name; owned. */
     size_t answer_size;
     size_t chase_size; /* 0 if the client's own query is forwarded. */
     uint8_t chase[CHASE_QUERY_BYTES_MAX];
@@ -48,8 +49,8 @@ struct job {
     uint8_t query[DNS_UDP_QUERY_BYTES_MAX];
 };
 
-/* The fields that each new job is compared with. They are stored apart from the large jobs so that
- * they can be scanned quickly. */
+/* The fields by which a new job is compared with the existing jobs. They are kept outside the large
+ * struct job, so that they can be scanned quickly. */
 struct job_key {
     uint32_t question_hash;
     uint32_t client_hash;
@@ -58,12 +59,12 @@ struct job_key {
 };
 
 struct dns_forwarder {
-    size_t job_count; /* Number of jobs ever used. The memory of the rest is untouched. */
+    size_t job_count; /* Number of job slots ever used. Later slots are untouched memory. */
     size_t forward_count;
     struct job *free_jobs;
-    /* Free lists, indexed by the kind of channel. */
+    /* Free lists, one for each kind of c-ares channel and one for structs without a channel. */
     struct forward *free_forwards[DNS_UPSTREAM_KINDS + 1];
-    size_t idle_channels; /* Number of free forwards that have a channel. */
+    size_t idle_channels; /* Number of structs in the free lists that have a c-ares channel. */
     struct forward *soonest, *latest;
     struct job_key keys[DNS_JOBS_MAX];
     struct job jobs[DNS_JOBS_MAX];
@@ -207,8 +208,8 @@ static void forward_unlink(struct dns_forwarder *forwarder, struct forward *forw
     }
 }
 
-/* Inserts an attempt into the deadline list. All attempts have the same timeout, except across a
- * reload, so it normally goes at the end. */
+/* Inserts an attempt into the deadline list. The attempt normally goes at the end, because all
+ * attempts have the same timeout unless a reload changed it. */
 static void forward_link(struct dns_forwarder *forwarder, struct forward *forward)
 {
     struct forward *sooner = forwarder->latest;
@@ -298,8 +299,9 @@ static struct job_key job_key(const struct dns_resolver *resolver, const struct 
     return key;
 }
 
-/* Returns true if the per-client and per-question limits allow another job, and the query is not
- * one of our own that has looped back. */
+/* Returns true if another query may wait for the recursors. The limits per client and per question
+ * must allow it. The query must also not be one that this server sent and a recursor passed
+ * back. */
 static bool job_is_welcome(const struct dns_forwarder *forwarder, const struct job_key *key,
                            uint16_t query_id)
 {
@@ -347,8 +349,8 @@ static struct forward *forward_pop(struct dns_forwarder *forwarder, size_t kind)
     return forward;
 }
 
-/* Takes a free forward, preferably one that has a channel of this kind. Returns NULL if all are in
- * use. */
+/* Takes a struct forward from the free lists, preferably one with a c-ares channel of this kind.
+ * Returns NULL if all are in use. */
 static struct forward *forward_take(struct dns_forwarder *forwarder, enum dns_upstream_kind kind)
 {
     struct forward *forward = forward_pop(forwarder, kind);
@@ -375,8 +377,9 @@ static void forward_push(struct dns_forwarder *forwarder, struct forward *forwar
     forwarder->free_forwards[kind] = forward;
 }
 
-/* Returns a forward to the free list. If too many channels are idle, it prefers to close one of
- * another kind, because this kind is evidently in use. */
+/* Puts `forward` back on a free list. If too many c-ares channels are idle, one is closed. A
+ * channel of another kind is closed if possible, because the kind that `forward` has was just
+ * needed. */
 static void forward_give_back(struct dns_forwarder *forwarder, struct forward *forward)
 {
     forward_stop(forwarder, forward);
@@ -398,8 +401,8 @@ static void forward_give_back(struct dns_forwarder *forwarder, struct forward *f
     forward_push(forwarder, forward);
 }
 
-/* Adds a chase for `wanted` to the job, or the client's own query if `wanted` is NULL. Returns
- * false if no forward is free. */
+/* Adds a query for the external name `wanted` to the job. If `wanted` is NULL, adds the client's
+ * own query instead. Returns false if no struct forward is free. */
 static bool job_add_forward(struct dns_forwarder *forwarder, struct job *job,
                             const struct dns_wanted *wanted)
 {
@@ -505,7 +508,8 @@ static void job_deliver(struct dns_worker *worker, struct job *job, size_t size)
 {
     struct dns_client client = job->client;
 
-    /* Free the job first, because sending may close the connection, which frees all of its jobs. */
+    /* Free the job before sending. Sending may close the connection, and closing frees all jobs of
+     * that connection. */
     job->client.conn = NULL;
     job_free(worker->forwarder, job);
     dns_client_send(worker, &client, size);
@@ -550,8 +554,9 @@ static void job_end_wait(struct dns_worker *worker, struct job *job)
     }
 }
 
-/* Passes the recursor's response in the worker's TCP buffer on to the client, with the client's ID.
- * If it is too large for a UDP client, only the question is sent, with the TC flag. */
+/* Sends the recursor's response from the worker's TCP buffer to the client, using the ID of the
+ * client's query. If the response is too large for a UDP client, only the question is sent, with
+ * the TC flag. */
 static void job_pass_on(struct dns_worker *worker, struct job *job, size_t size,
                         size_t question_end)
 {
@@ -594,7 +599,7 @@ static void forward_follow(struct dns_worker *worker, struct forward *forward,
         return;
     }
     forward->answer = malloc(size);
-    if (forward->answer != NULL) { /* Without memory, the name is left unresolved. */
+    if (forward->answer != NULL) { /* If memory ran out, the name stays unresolved. */
         memcpy(forward->answer, worker->tcp_out + DNS_FRAME_BYTES, size);
         forward->answer_size = size;
     }

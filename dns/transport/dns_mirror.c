@@ -1,5 +1,5 @@
-/* Parks queries that need an entry that the mirror (dns_mirror in dns.h) does not have yet, and
- * resolves them again when it arrives. */
+/* Holds back queries for which a client agent's partial store (the mirror) has no entry yet. Each
+ * query is resolved again when its entry arrives. See struct dns_mirror in dns.h. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -7,12 +7,14 @@
 
 #include "dns/transport/dns_server_internal.h"
 
-/* Reverse lookups wait only this long for the mirror. Most are for addresses that only the
- * recursors know, and should not be delayed much when no server is reachable. */
+/* Maximum time that a reverse lookup waits for its mirror entry. Most reverse lookups are for
+ * addresses that only the recursors know. They should not be delayed for long when no server is
+ * reachable. */
 enum { ADDRESS_WAIT_MS = 1000 };
 
-/* Interval at which waiting queries ask the mirror for their entries again. The mirror fetches only
- * a limited number of new names at a time, and it may evict an entry before a query has used it. */
+/* Interval at which waiting queries repeat their requests for mirror entries. Repeating is
+ * necessary because the mirror fetches only a limited number of new names at a time. The mirror may
+ * also evict an entry before a query has used it. */
 enum { WANT_AGAIN_MS = 50 };
 
 /* --- waiting queries --- */
@@ -21,7 +23,7 @@ struct waiter {
     enum dns_mirror_kind kind; /* The kind of the missing entry. */
     size_t name_size;
     char name[DNS_NAME_BYTES_MAX + 1];
-    bool confirmed; /* The query has already waited for a confirmation. */
+    bool confirmed; /* The query has already waited for a store update. */
     uint64_t deadline_ms;
     struct dns_client client;
     size_t size;
@@ -31,7 +33,7 @@ struct waiter {
 struct dns_mirror_waiters {
     size_t count;
     uint64_t due_ms; /* When dns_mirror_expire next goes through the list. */
-    /* Stored apart from the large entries of `list` so that they can be scanned quickly. */
+    /* The hashes are kept outside the large `list` entries, so that they can be scanned quickly. */
     uint32_t client_hashes[DNS_WAITERS_MAX];
     struct waiter list[DNS_WAITERS_MAX]; /* Unordered. */
 };
@@ -107,8 +109,8 @@ bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, c
     return true;
 }
 
-/* Removes a query from the list and resolves it again. If it needs another missing entry, it waits
- * again, with its original deadline. */
+/* Removes a query from the list and resolves it again. If the query needs another missing entry, it
+ * goes back on the list with its original deadline. */
 static void waiter_answer(struct dns_worker *worker, size_t index)
 {
     struct dns_mirror_waiters *waiters = worker->waiters;

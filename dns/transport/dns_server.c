@@ -1,4 +1,5 @@
-/* Starting, reloading and stopping the DNS server, and its sockets, threads and event loop. */
+/* Starts, reloads and stops the DNS server. This file also has its sockets, threads and event
+ * loop. */
 
 #include <arpa/inet.h>
 #include <assert.h>
@@ -33,7 +34,7 @@ void dns_worker_count_answer(struct dns_worker *worker, const uint8_t *message)
     }
 }
 
-/* Runs the resolver. If `store` is false, it treats the store as unavailable. */
+/* Runs the resolver. If `store` is false, the resolver treats the store as unavailable. */
 static size_t worker_resolve(struct dns_worker *worker, const struct dns_asker *asker,
                              const void *query, size_t size, bool store, void *out,
                              size_t out_bytes)
@@ -107,7 +108,8 @@ void dns_worker_renew(struct dns_worker *worker)
     if (atomic_load_explicit(&worker->server->absent, memory_order_relaxed)) {
         return;
     }
-    /* First use, or an earlier attempt ran out of reader slots or memory. */
+    /* The transaction is not open on first use, or if an earlier attempt to open it ran out of
+     * reader slots or memory. */
     if (!worker->txn_open) {
         worker->txn_open = store_read_begin(worker->server->store, &worker->txn) == 0;
         worker->txn_live = worker->txn_open;
@@ -163,9 +165,9 @@ static void worker_read_clock(struct dns_worker *worker)
     worker->now_ms = worker->now_ns / 1000000;
 }
 
-/* Adds the queries of the finished iteration to a latency histogram, each with the duration of the
- * whole iteration. `times` is the index of the histogram's first counter, and `*seen` is the number
- * of queries already added. */
+/* Adds the queries of the finished event loop iteration to a latency histogram. Each query's
+ * latency is the duration of the whole iteration. `times` is the index of the histogram's first
+ * counter, and `*seen` is the number of queries already added. */
 static void worker_count_times(struct dns_worker *worker, enum dns_count queries, unsigned times,
                                uint64_t *seen)
 {
@@ -185,9 +187,9 @@ static void worker_count_times(struct dns_worker *worker, enum dns_count queries
     dns_worker_count_by(worker, times + 1 + bucket, count);
 }
 
-/* Handles epoll events, connections first and listeners last. Accepting a connection or delivering
- * a delayed response may close another connection, whose pending event would then be a dangling
- * pointer. */
+/* Handles epoll events, connections first and listeners last. The order matters because accepting a
+ * connection or delivering a delayed response may close another connection. A pending event for the
+ * closed connection would then hold a dangling pointer. */
 static void worker_turn(struct dns_worker *worker, const struct epoll_event *events, int count)
 {
     struct dns_source *sockets[DNS_EVENTS_MAX];
@@ -232,9 +234,9 @@ static int sooner(int a, int b)
     return a < 0 || (b >= 0 && b < a) ? b : a;
 }
 
-/* The thread's main loop. UDP sockets are polled directly, next to the epoll descriptor for
- * everything else. In the epoll set they would have a permanent kernel waiter, which costs a
- * callback for every datagram received or sent. */
+/* The thread's main loop. It polls the UDP sockets directly, together with an epoll descriptor that
+ * covers everything else. Putting the UDP sockets in the epoll set would cost a kernel callback for
+ * every datagram received or sent. */
 static void *worker_main(void *argument)
 {
     struct dns_worker *worker = argument;
@@ -252,7 +254,8 @@ static void *worker_main(void *argument)
         worker_count_times(worker, DNS_COUNT_REVERSE, DNS_COUNT_REVERSE_TIMES,
                            &worker->reverse_seen);
         const int tcp_ms = dns_tcp_expire(worker);
-        /* This must come before dns_forward_expire, because it may forward queries. */
+        /* Call dns_mirror_expire before dns_forward_expire, because dns_mirror_expire may forward
+         * queries. */
         const int mirror_ms = dns_mirror_expire(worker);
         const int forward_ms = dns_forward_expire(worker);
         worker_reset_txn(worker); /* An idle thread must not pin pages of the store. */
@@ -274,7 +277,8 @@ static void *worker_main(void *argument)
         }
     }
     worker_reset_txn(worker);
-    if (worker->txn_open) { /* End it here, because a reader slot may be tied to its thread. */
+    /* End the transaction here, because LMDB may tie a reader slot to a thread. */
+    if (worker->txn_open) {
         store_read_end(&worker->txn);
     }
     return NULL;
@@ -408,9 +412,9 @@ static uint16_t socket_port(int fd)
 static_assert(offsetof(struct sockaddr_in, sin_port) == offsetof(struct sockaddr_in6, sin6_port),
               "socket_port reads both families alike");
 
-/* Checks that the port is free by binding it once without SO_REUSEPORT. With that option, a second
- * server of the same user could bind the same port and would silently take half of the queries.
- * Returns the port, which the kernel chooses if the address has port 0. Returns 0 with errno set on
+/* Checks that the port is free by binding it once without SO_REUSEPORT. With SO_REUSEPORT, a second
+ * server of the same user could bind the same port and would silently take half of the queries. If
+ * the address has port 0, the kernel chooses one. Returns the port, or 0 with errno set on
  * failure. */
 static uint16_t port_claim(const struct address *address)
 {
@@ -433,7 +437,7 @@ static uint16_t port_claim(const struct address *address)
     return port;
 }
 
-/* Returns true if any listen address is IPv4. Otherwise, "::" also accepts IPv4. */
+/* Returns true if any listen address is IPv4. If none is, a socket on "::" also accepts IPv4. */
 static bool options_have_v4(const struct dns_options *options)
 {
     for (size_t i = 0; i < options->address_count; i++) {
@@ -444,8 +448,9 @@ static bool options_have_v4(const struct dns_options *options)
     return false;
 }
 
-/* Opens or inherits the UDP and TCP sockets for one address. If the server's port is 0, it picks a
- * port that is free for both and stores it. Returns 0, or -1 with errno set. */
+/* Opens or inherits the UDP and TCP sockets for one address. If the server's port is 0, picks a
+ * port that is free for both protocols and stores it as the server's port. Returns 0, or -1 with
+ * errno set. */
 static int worker_open_pair(struct dns_worker *worker, const struct dns_options *options,
                             size_t index)
 {
@@ -776,8 +781,8 @@ void dns_server_stop(struct dns_server *dns)
     }
     atomic_store(&dns->stopping, true);
     if (dns->wake_fd >= 0) {
-        /* No thread reads this eventfd, so one write wakes them all. The write cannot fail, because
-         * the counter is 0. */
+        /* No thread ever reads this eventfd, so it stays readable and one write wakes all threads.
+         * The write cannot fail, because the counter is 0. */
         const ssize_t rc = write(dns->wake_fd, &one, sizeof(one));
 
         assert(rc == (ssize_t)sizeof(one));

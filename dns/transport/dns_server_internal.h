@@ -4,7 +4,8 @@
 /* Declarations shared by the DNS server's source files. Each worker thread has its own sockets,
  * read transaction, copy of the configuration and buffers. Threads share only struct dns_server. */
 
-/* The replacements of the deprecated calls do not exist in c-ares 1.18 (Debian 12). */
+/* Keep using the deprecated c-ares calls, because c-ares 1.18 (Debian 12) lacks their
+ * replacements. */
 #define CARES_NO_DEPRECATED
 #include <ares.h>
 #include <netinet/in.h>
@@ -23,12 +24,14 @@ enum {
     DNS_CONTROL_BYTES = 64, /* Space for a datagram's local address (IP_PKTINFO). */
     /* Maximum size of a TCP query. A longer one closes the connection. */
     DNS_TCP_QUERY_BYTES_MAX = 4096,
-    /* Maximum number of TCP connections per thread. Beyond it, the one idle longest is closed. */
+    /* Maximum number of TCP connections per thread. At the limit, a new connection replaces the one
+     * that has been idle longest. */
     DNS_TCP_CONNS_MAX = 512,
     DNS_TCP_CONNS_PER_CLIENT = 128, /* Per thread and client address. */
     /* Buffer in which responses are collected before a write. */
     DNS_TCP_OUT_BYTES = 2 * (2 + DNS_MESSAGE_BYTES_MAX),
-    /* A connection is idle while no complete query arrives and no response is read. */
+    /* Timeout for idle connections. A connection is idle while the client neither sends a complete
+     * query nor reads a response. */
     DNS_TCP_IDLE_MS = 10000,
     DNS_TCP_ACCEPTS_PER_TURN = 64,
     /* Maximum number of epoll events handled per event loop iteration. */
@@ -43,14 +46,15 @@ enum {
     DNS_FORWARDS_MAX = 1024,
     /* Maximum number of idle c-ares channels that a thread keeps for reuse. */
     DNS_CHANNELS_IDLE_MAX = 64,
-    /* Maximum number of queries per thread that wait for a confirmation. */
+    /* Maximum number of queries per thread that wait for the store to be brought up to date. */
     DNS_PARKED_MAX = 512,
-    /* Maximum number of parked queries per thread from one client address. */
+    /* Maximum number of queries per thread from one client address that wait for the store to be
+     * brought up to date. */
     DNS_PARKED_PER_CLIENT_MAX = 256,
     /* Maximum number of queries per thread that wait for a mirror entry. */
     DNS_WAITERS_MAX = 2048,
-    /* Maximum number of those queries from one client address. A proxy that starts may send an A
-     * and an AAAA query for each of several hundred names. */
+    /* Maximum number of queries per thread from one client address that wait for a mirror entry. At
+     * startup, a proxy may send an A and an AAAA query for each of several hundred names. */
     DNS_WAITERS_PER_CLIENT_MAX = 1024,
     DNS_FRAME_BYTES = 2, /* Size of the length prefix of a message over TCP. */
 };
@@ -64,7 +68,8 @@ enum dns_source_kind {
     DNS_SOURCE_FORWARD
 };
 
-/* The target of an epoll event. It is the first member of every struct that is polled. */
+/* The object that an epoll event points to. Every struct that is polled has this as its first
+ * member. */
 struct dns_source {
     uint32_t magic;
     enum dns_source_kind kind;
@@ -102,9 +107,9 @@ struct dns_asker {
     struct dns_conn *conn;       /* NULL for UDP. */
     int udp_fd;                  /* The UDP socket that received the query. */
     const struct msghdr *header; /* For UDP: holds the client's address and the local one. */
-    bool unconfirmed;            /* The store needed a confirmation, which failed. */
+    bool unconfirmed;            /* The store was too stale, and updating it failed. */
     bool again; /* The query is resumed after a wait, and has already been counted. */
-    /* When the query stops waiting for mirror entries, or 0 if it has not started to wait. */
+    /* The deadline for waiting for mirror entries, or 0 if the query has not waited yet. */
     uint64_t mirror_deadline_ms;
 };
 
@@ -137,7 +142,7 @@ enum dns_count {
     DNS_COUNT_CONNECTIONS_DROPPED,
     DNS_COUNT_OPEN,
     DNS_COUNT_RCODES, /* The first of DNS_RCODE_COUNT counters. */
-    /* The sum, followed by the buckets. */
+    /* Each latency histogram takes one counter for the sum and then DNS_TIMES buckets. */
     DNS_COUNT_DOMAIN_TIMES = DNS_COUNT_RCODES + DNS_RCODE_COUNT,
     DNS_COUNT_REVERSE_TIMES = DNS_COUNT_DOMAIN_TIMES + 1 + DNS_TIMES,
     DNS_COUNTS = DNS_COUNT_REVERSE_TIMES + 1 + DNS_TIMES,
@@ -170,17 +175,17 @@ struct dns_worker {
     uint64_t now_ms;
     uint64_t now_ns;
     uint64_t turn_ns; /* Start of the current or most recent event loop iteration. */
-    /* The domain and reverse queries that are already included in the latency histograms. */
+    /* Number of domain queries and reverse queries already added to the latency histograms. */
     uint64_t domain_seen, reverse_seen;
     uint64_t age_ms; /* Age of the store, as of the last dns_worker_renew. */
     bool age_known;
-    bool confirming; /* The current query has already waited for a confirmation. */
+    bool confirming; /* The current query has already waited for a store update. */
     struct dns_conn *oldest, *newest;
     size_t conn_count;
     struct dns_forwarder *forwarder;
     struct dns_confirmer *confirmer;
     struct dns_mirror_waiters *waiters; /* NULL unless the store is a mirror. */
-    /* Any thread may read these, but only this worker writes them, so increments need not be
+    /* Any thread may read these counters. Only this worker writes them, so increments need not be
      * atomic. */
     _Atomic uint64_t counts[DNS_COUNTS];
 };
@@ -190,8 +195,8 @@ struct dns_server {
     uint16_t port;
     int wake_fd;
     atomic_bool stopping;
-    /* The lock protects `config`. Workers compare `generation`, without locking, to notice that
-     * their copy is outdated. */
+    /* The lock protects `config`. A worker reads `generation` without the lock to find out whether
+     * its copy of the configuration is outdated. */
     pthread_mutex_t lock;
     struct dns_zone *config;
     atomic_uint generation;
@@ -199,8 +204,8 @@ struct dns_server {
     struct dns_mirror mirror;       /* `find` is NULL if there is no mirror. */
     void *context;
     uint64_t tcp_idle_ms;
-    /* Ticket numbers for confirmations: the last one taken by a query, the last one completed, and
-     * the last one completed successfully. */
+    /* Sequence numbers of the requests to update the store (see dns_confirm.c). They are the last
+     * number that a query took, the last one completed, and the last one completed successfully. */
     _Atomic uint64_t confirm_wanted, confirm_done, confirm_good;
     _Atomic uint64_t fresh_ms;               /* See dns_server_set_fresh; 0 if unknown. */
     atomic_bool absent;                      /* See dns_server_set_absent. */
@@ -235,18 +240,18 @@ void dns_worker_count_answer(struct dns_worker *worker, const uint8_t *message);
 struct in6_addr dns_client_address(const struct sockaddr_storage *peer);
 /* Returns a hash of the sender's address, for per-client limits. */
 uint32_t dns_client_hash(const struct dns_asker *asker);
-/* Saves the sender for a later response. A TCP connection counts its saved clients until
- * dns_client_drop. */
+/* Saves the sender of a query, so that the response can be sent later. Over TCP, the query counts
+ * in the connection's waiting_count until dns_client_drop. */
 void dns_client_keep(struct dns_client *client, const struct dns_asker *asker);
 void dns_client_drop(struct dns_client *client);
-/* Rebuilds the msghdr with which the client's query arrived. It points into `client`. */
+/* Rebuilds the msghdr with which the client's query arrived. The result points into `client`. */
 struct msghdr dns_client_header(struct dns_client *client);
-/* Sends the `size` bytes at worker->tcp_out + DNS_FRAME_BYTES and drops the client. This may close
- * the client's connection. */
+/* Sends the `size` bytes at worker->tcp_out + DNS_FRAME_BYTES and then calls dns_client_drop. This
+ * may close the client's connection. */
 void dns_client_send(struct dns_worker *worker, struct dns_client *client, size_t size);
-/* Resumes a query that has waited. Either sends the response, or hands the client over to the next
- * wait. `how` supplies the dns_asker fields other than the sender. `confirmed` is true if the query
- * needs no further confirmation. */
+/* Resolves a query again after it has waited. Either the response is sent, or the query starts
+ * another wait. `how` supplies all dns_asker fields except the sender. `confirmed` is true if the
+ * query need not wait for an update of the store. */
 void dns_client_answer(struct dns_worker *worker, struct dns_client *client,
                        const struct dns_asker *how, bool confirmed, const void *query, size_t size);
 
@@ -255,12 +260,13 @@ void dns_client_answer(struct dns_worker *worker, struct dns_client *client,
 struct dns_confirmer *dns_confirmer_new(void); /* Returns NULL if memory runs out. */
 void dns_confirmer_free(struct dns_confirmer *confirmer);
 bool dns_confirm_is_needed(const struct dns_worker *worker);
-/* Parks the query and requests a confirmation. Returns false if the query cannot wait. */
+/* Requests an update of the store and makes the query wait for it. Returns false if the query
+ * cannot wait. */
 bool dns_confirm_begin(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
                        size_t size);
-/* Answers the parked queries whose confirmation has succeeded or failed. */
+/* Answers the waiting queries whose store update has succeeded or failed. */
 void dns_confirm_serve(struct dns_worker *worker);
-/* Discards a connection's parked queries. */
+/* Discards a connection's queries that wait for a store update. */
 void dns_confirm_drop(struct dns_worker *worker, const struct dns_conn *conn);
 
 /* Wakes every thread, so that it runs dns_confirm_serve and dns_mirror_serve. */
@@ -270,14 +276,14 @@ void dns_server_wake(struct dns_server *server);
 
 struct dns_mirror_waiters *dns_mirror_waiters_new(void); /* Returns NULL if memory runs out. */
 void dns_mirror_waiters_free(struct dns_mirror_waiters *waiters);
-/* Parks the query that the resolver has just processed until its missing entry arrives. Returns
- * false if the query cannot wait or its deadline has passed. */
+/* Makes a query wait until its missing mirror entry arrives. The resolver must have just processed
+ * this query. Returns false if the query cannot wait or its deadline has passed. */
 bool dns_mirror_wait(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
                      size_t size);
 /* Answers the queries whose entries have arrived. */
 void dns_mirror_serve(struct dns_worker *worker);
-/* Answers the queries whose deadline has passed, and asks the mirror again for the entries of the
- * others. Returns the milliseconds until the next call is due, or -1 if no query waits. */
+/* Answers the queries whose deadline has passed. For the remaining queries, requests their mirror
+ * entries again. Returns the milliseconds until the next call is due, or -1 if no query waits. */
 int dns_mirror_expire(struct dns_worker *worker);
 /* Discards a connection's waiting queries. */
 void dns_mirror_drop(struct dns_worker *worker, const struct dns_conn *conn);
@@ -291,8 +297,8 @@ void dns_tcp_accept(struct dns_worker *worker, int listener);
 /* Opens a descriptor that only reserves a slot in the descriptor table. Returns -1 on failure. */
 int dns_spare_open(const struct dns_worker *worker);
 void dns_tcp_serve(struct dns_worker *worker, struct dns_conn *conn, uint32_t events);
-/* Closes connections that have been idle for too long. Returns the milliseconds until the next one
- * may expire, or -1 if there are none. */
+/* Closes connections that have been idle for too long. Returns the milliseconds until the next
+ * connection may expire, or -1 if no connection is open. */
 int dns_tcp_expire(struct dns_worker *worker);
 void dns_tcp_close_all(struct dns_worker *worker);
 /* Sends a delayed response. `framed` and `size` include the length prefix. This may close the
@@ -329,7 +335,7 @@ struct dns_upstream {
     size_t question_size;
     uint16_t id;  /* A random ID for this attempt. */
     bool chase;   /* Started as DNS_UPSTREAM_CHASE; `kind` changes on a retry over TCP. */
-    bool pending; /* c-ares holds the placeholder query. */
+    bool pending; /* c-ares has not yet ended its placeholder query (see dns_upstream.c). */
     bool written; /* The whole query has been sent. */
     int fd;       /* -1 if no socket is open. */
     uint32_t watched_events; /* 0 if the socket is not in the epoll set. */
@@ -369,9 +375,9 @@ void dns_forwarder_free(struct dns_forwarder *forwarder);
 /* Marks the recursors that are this server itself. Call it after each change of the worker's
  * zone. */
 void dns_forward_prepare(struct dns_worker *worker);
-/* Asks the recursors for whatever the resolver's last response, which was to `query`, still lacks.
- * `seed` is the random state from before that response. Returns false if no recursor can be
- * asked. */
+/* Sends the recursors the queries that are needed to complete the response to `query`. The resolver
+ * must have just processed `query`. `seed` is the state that the random generator had before that.
+ * Returns false if no recursor can be asked. */
 bool dns_forward_begin(struct dns_worker *worker, const struct dns_asker *asker, const void *query,
                        size_t size, uint64_t seed);
 void dns_forward_serve(struct dns_worker *worker, struct dns_source *source);

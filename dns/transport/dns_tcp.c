@@ -1,6 +1,6 @@
 /* DNS over TCP, with many length-prefixed queries per connection (RFC 7766). A slow client affects
- * only its own connection. Output that it does not read is buffered, and no further queries are
- * read from it until that output has been sent. */
+ * only its own connection. The server buffers output that the client does not read, and reads no
+ * further queries from that client until the output has been sent. */
 
 #include <assert.h>
 #include <errno.h>
@@ -88,7 +88,8 @@ static void conn_drop(struct dns_worker *worker, struct dns_conn *conn)
     conn_close(worker, conn);
 }
 
-/* Adds an accepted connection. Returns false if it is refused, and the caller then closes `fd`. */
+/* Adds an accepted connection. Returns false if the connection is refused; the caller must then
+ * close `fd`. */
 static bool conn_add(struct dns_worker *worker, int fd, const struct sockaddr_storage *peer)
 {
     const struct in6_addr client = dns_client_address(peer);
@@ -133,11 +134,13 @@ int dns_spare_open(const struct dns_worker *worker)
     return fcntl(worker->wake.fd, F_DUPFD_CLOEXEC, 0);
 }
 
-/* Accepts a client when the process is out of descriptors; otherwise the listener would stay
- * readable and the loop would spin. Linux reports EMFILE even if no client is waiting, so this
- * first closes the spare descriptor and retries. To get the spare back, it then closes the
- * connection that has been idle longest or, if there is none, the new one. Returns the new
- * descriptor, or -1. */
+/* Accepts a client when the process is out of file descriptors. Without this, the listener would
+ * stay readable and the event loop would spin.
+ *
+ * Linux reports EMFILE even if no client is waiting, so the function first closes the spare
+ * descriptor and calls accept again. If it then cannot reopen the spare, it closes the connection
+ * that has been idle longest. If there is no such connection, it closes the new one. Returns the
+ * new descriptor, or -1. */
 static int accept_without_room(struct dns_worker *worker, int listener,
                                struct sockaddr_storage *peer)
 {
@@ -183,8 +186,9 @@ void dns_tcp_accept(struct dns_worker *worker, int listener)
     }
 }
 
-/* Polls for writability if output is pending, and otherwise for more queries unless the client has
- * stopped sending. Returns false on failure. */
+/* Chooses the epoll events for the connection. While output is pending, it waits until the socket
+ * is writable. Otherwise it waits for more queries, unless the client has stopped sending. Returns
+ * false on failure. */
 static bool conn_wait(struct dns_worker *worker, struct dns_conn *conn)
 {
     const uint32_t reading = conn->in_over ? 0 : EPOLLIN;
@@ -386,7 +390,7 @@ int dns_tcp_expire(struct dns_worker *worker)
 
         assert(conn->older == NULL);
         if (conn->waiting_count > 0) {
-            /* It is waiting for us, and that wait has its own timeout. */
+            /* The client is waiting for a delayed response, and that wait has its own timeout. */
             conn_progress(worker, conn);
         } else {
             conn_drop(worker, conn);

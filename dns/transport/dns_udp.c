@@ -21,8 +21,8 @@ void dns_udp_prepare(struct dns_udp_batch *batch)
     }
 }
 
-/* For IPv4, the kernel chooses the outgoing interface, because the return route may use a different
- * one. */
+/* For IPv4, let the kernel choose the outgoing interface. The route back to the client may not use
+ * the interface on which the query arrived. */
 void dns_udp_reuse_control(struct msghdr *answer, struct msghdr *query)
 {
     answer->msg_control = NULL;
@@ -54,7 +54,7 @@ static void send_batch(struct dns_udp_batch *batch, int fd, unsigned count)
 {
     unsigned sent = 0;
 
-    /* Each iteration sends or drops at least one, unless it is interrupted. */
+    /* Each iteration sends or drops at least one datagram, unless a signal interrupts the call. */
     while (sent < count) {
         const int rc = sendmmsg(fd, batch->answers + sent, count - sent, MSG_DONTWAIT);
 

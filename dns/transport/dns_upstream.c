@@ -1,16 +1,18 @@
-/* One query to one recursor. c-ares opens, connects and closes the socket and reports when to
- * write; the messages and the timeout are handled here.
+/* Sends one query to one recursor. c-ares opens, connects and closes the socket, and reports when
+ * to write. This file handles the messages and the timeout.
  *
- * A forwarder must pass messages on unchanged, and c-ares is a stub resolver that does not. Version
- * 1.34 parses and rewrites both the query and the response, replaces the id and the EDNS cookie,
- * rejects some valid names, caches responses, and derives its timeout from earlier response times.
- * Most of that cannot be switched off. Therefore c-ares only gets a placeholder query, our send
- * function writes the real one in its place, and responses are read directly from the socket. This
- * works the same way with every version, whichever headers the program was built with.
+ * A forwarder must pass messages on unchanged, but c-ares is a stub resolver and changes them.
+ * Version 1.34 parses and rewrites both the query and the response, and replaces the ID and the
+ * EDNS cookie. It also rejects some valid names, caches responses, and derives its timeout from
+ * earlier response times. Most of this behaviour cannot be switched off. Therefore c-ares only gets
+ * a placeholder query. Our send function writes the real query instead, and responses are read
+ * directly from the socket. This works the same way with every c-ares version, whichever headers
+ * the program was built with.
  *
- * Each waiting query has a channel of its own, hence a source port of its own (RFC 5452). An idle
- * channel has no socket and is reused, because a channel takes up to 75 KB. dns_forward.c chooses
- * the next recursor, so a channel has one server and one try. */
+ * Each waiting query has its own c-ares channel, and therefore its own source port (RFC 5452). An
+ * idle channel has no socket. It is kept for reuse, because a channel takes up to 75 KB.
+ * dns_forward.c chooses the next recursor, so each channel is configured with one server and one
+ * try. */
 
 #include <assert.h>
 #include <errno.h>
@@ -25,8 +27,8 @@
 
 enum {
     RCODE_MASK = 0xf,
-    /* Maximum idle time before a c-ares channel is replaced. c-ares 1.18 iterates over every second
-     * since a channel was last used. */
+    /* Maximum idle time before a c-ares channel is replaced. When a channel is used again, c-ares
+     * 1.18 runs one loop iteration for each second that the channel was idle. */
     CHANNEL_IDLE_MS_MAX = 600000,
 };
 
@@ -103,7 +105,8 @@ static ares_socket_t upstream_socket(int family, int type, int protocol, void *c
 {
     struct dns_upstream *upstream = context;
 
-    /* The client's transport decides, even if RES_OPTIONS makes c-ares ask for TCP ("use-vc"). */
+    /* Use the same transport as the client, even if RES_OPTIONS makes c-ares ask for TCP
+     * ("use-vc"). */
     type = upstream_is_tcp(upstream) ? SOCK_STREAM : SOCK_DGRAM;
     upstream->fd = socket(family, type | SOCK_NONBLOCK | SOCK_CLOEXEC, protocol);
     upstream->watched_events = 0;
@@ -127,7 +130,8 @@ static int upstream_connect(ares_socket_t fd, const struct sockaddr *address, ar
     return connect(fd, address, size);
 }
 
-/* Writes the real query, and reports the placeholder in `vectors` as sent once all of it is out. */
+/* Sends the real query instead of the placeholder query in `vectors`. Once the real query has been
+ * sent completely, tells c-ares that the placeholder was sent. */
 static ares_ssize_t upstream_send(ares_socket_t fd, const struct iovec *vectors, int count,
                                   void *context)
 {
@@ -155,7 +159,8 @@ static ares_ssize_t upstream_send(ares_socket_t fd, const struct iovec *vectors,
     return (ares_ssize_t)vectors[0].iov_len;
 }
 
-/* c-ares never sees a response, so it has nothing to cache, retry or adapt its timeout to. */
+/* Never passes a response to c-ares. c-ares therefore cannot cache responses, retry queries or
+ * adapt its timeout. */
 static ares_ssize_t upstream_receive(ares_socket_t fd, void *data, size_t size, int flags,
                                      struct sockaddr *from, ares_socklen_t *from_size,
                                      void *context)
@@ -198,7 +203,7 @@ static bool channel_open(struct dns_upstream *upstream, enum dns_upstream_kind k
     char no_file[] = "/dev/null";
     struct ares_options options = {
         .flags = kind == DNS_UPSTREAM_TCP ? ARES_FLAG_USEVC : 0,
-        .timeout = INT_MAX, /* upstream->deadline_ms ends an attempt. */
+        .timeout = INT_MAX, /* The real timeout is upstream->deadline_ms. */
         .tries = 1,
         .ndots = 1,
         .lookups = lookups,
@@ -285,8 +290,8 @@ void dns_upstream_stop(struct dns_upstream *upstream)
     upstream->cut = NULL;
 }
 
-/* Waits for the socket to become writable, or readable once the query is out. Returns false if
- * c-ares has given up or epoll fails. */
+/* Polls the socket for writability until the query has been sent, and for readability afterwards.
+ * Returns false if c-ares has given up or epoll fails. */
 static bool upstream_watch(struct dns_upstream *upstream)
 {
     struct epoll_event event = {.events = upstream->written ? EPOLLIN : EPOLLOUT,
@@ -348,7 +353,7 @@ static enum dns_upstream_state upstream_state_after_error(void)
     return errno == EAGAIN || errno == EINTR ? DNS_UPSTREAM_WAITING : DNS_UPSTREAM_FAILED;
 }
 
-/* Repeats the query over TCP. The truncated response is kept in case that fails. */
+/* Repeats the query over TCP. The truncated response is kept as a fallback in case TCP fails. */
 static enum dns_upstream_state upstream_retry_over_tcp(struct dns_upstream *upstream)
 {
     upstream->cut = malloc(upstream->received);
@@ -382,7 +387,8 @@ static enum dns_upstream_state upstream_read_udp(struct dns_upstream *upstream)
     return DNS_UPSTREAM_ANSWERED;
 }
 
-/* Reads the length prefix and then the message. The first message decides the attempt. */
+/* Reads the length prefix and then the message. The first message determines whether the attempt
+ * succeeds. */
 static enum dns_upstream_state upstream_read_tcp(struct dns_upstream *upstream)
 {
     size_t size = 0;
@@ -416,7 +422,7 @@ static enum dns_upstream_state upstream_read_tcp(struct dns_upstream *upstream)
     return DNS_UPSTREAM_ANSWERED;
 }
 
-/* Records the new state. A truncated response is better than none. */
+/* Records the new state. If the retry over TCP failed, falls back to the truncated UDP response. */
 static enum dns_upstream_state upstream_set_state(struct dns_upstream *upstream,
                                                   enum dns_upstream_state state)
 {
@@ -434,7 +440,7 @@ enum dns_upstream_state dns_upstream_serve(struct dns_upstream *upstream)
     enum dns_upstream_state state;
 
     assert(upstream->state == DNS_UPSTREAM_WAITING);
-    /* The socket does not block, so it does not matter whether it is ready. */
+    /* The socket is non-blocking, so it is safe to try even if the socket is not ready. */
     if (!upstream->written) {
         ares_process_fd(upstream->channel, ARES_SOCKET_BAD, upstream->fd);
         state = upstream_watch(upstream) ? DNS_UPSTREAM_WAITING : DNS_UPSTREAM_FAILED;

@@ -57,8 +57,8 @@ void rights_put_rule(struct buffer *out, enum caller_resource resource, struct s
     buffer_put_string(out, name);
 }
 
-/* Parses rights->bytes, and stores the rules in rights->rules unless that is NULL. Returns the
- * number of rules, or -1 if the bytes are malformed. */
+/* Parses rights->bytes. Stores the rules in rights->rules if that array has been allocated. Returns
+ * the number of rules, or -1 if the bytes are malformed. */
 static int64_t rights_read(struct rights *rights)
 {
     struct reader it = reader_from(rights->bytes);
@@ -92,8 +92,8 @@ static int rule_compare(const void *left, const void *right)
     return a->resource != b->resource ? a->resource - b->resource : slice_compare(a->name, b->name);
 }
 
-/* Walks from `rule` through its parents, and returns the first rule whose name is a prefix of
- * `name`, or NULL. */
+/* Searches `rule` and its ancestors for the first rule whose name is a prefix of `name`. Returns
+ * NULL if there is none. */
 static const struct rights_rule *rule_above(const struct rights_rule *rule, struct slice name)
 {
     while (rule != NULL && !slice_starts_with(name, rule->name)) {

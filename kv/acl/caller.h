@@ -47,9 +47,10 @@ enum caller_access caller_access_from(struct slice word);
 
 /* --- permissions: all rules of one token --- */
 
-/* Appends the header of a token's encoded permissions, which are stored and sent as one header
- * followed by rules in any order. `expires_ms` is Unix time in milliseconds, or 0 for no expiry.
- * `allow` is the default policy. Sets out->failed if memory runs out. */
+/* Appends the header of a token's encoded permissions. The encoding consists of this header
+ * followed by the rules in any order, and is used both for storage and for transfer. `expires_ms`
+ * is Unix time in milliseconds, or 0 for no expiry. `allow` is the default policy. Sets out->failed
+ * if memory runs out. */
 void rights_put_head(struct buffer *out, struct slice accessor, uint64_t expires_ms, bool allow);
 /* Appends a rule to encoded permissions. If `prefix` is true, the rule applies to all names that
  * start with `name`. Sets out->failed if memory runs out. */
@@ -66,7 +67,7 @@ struct rights {
     uint32_t first[RESOURCE_PUBLIC + 1]; /* Index of each resource's first rule. */
 };
 
-/* Decodes permissions from untrusted bytes, which it copies. The caller frees the result with
+/* Decodes permissions from a copy of the untrusted `bytes`. The caller frees the result with
  * free(). The result is immutable, so any thread may read it. Returns NULL if the bytes are
  * malformed or memory runs out. */
 struct rights *rights_new(struct slice bytes);
@@ -87,8 +88,8 @@ struct caller {
 bool caller_may(const struct caller *caller, enum caller_resource resource, struct slice name,
                 enum caller_access access);
 
-/* Returns true if the caller may read both the node and the service, so that a listing may include
- * their record. Pass an empty `service` for a node-level record. */
+/* Returns true if the caller may read both the node and the service. A listing may include a record
+ * only in that case. Pass an empty `service` for a node-level record. */
 bool caller_sees(const struct caller *caller, struct slice node, struct slice service);
 
 /* Returns true if the caller may see a check that is listed on its own. A service check requires

@@ -30,7 +30,7 @@
 
 /* Maximum length of a node name, service name, service ID or check ID. */
 enum { CATALOG_NAME_BYTES_MAX = 1024 };
-/* IDs of the check that the leader registers for each member, and of the service that it registers
+/* The leader registers a check with the first ID for each member, and a service with the second ID
  * for each server. */
 #define CATALOG_SERF_CHECK_ID "serfHealth"
 #define CATALOG_CONSUL_SERVICE_ID "consul"
@@ -118,7 +118,7 @@ struct catalog_registration {
     struct catalog_node node;
     bool skip_node_update;
     bool address_optional; /* The node needs no address, as in /v1/txn. Not encoded. */
-    /* The leader is registering a gossip member, which may take the name over from another node.
+    /* The leader is registering a gossip member. A member may take over the name of another node.
      * Not encoded. */
     bool of_member;
     /* Checks that become critical do not invalidate sessions yet. Not encoded. */
@@ -144,8 +144,8 @@ bool catalog_check_is_warning(const struct catalog_check *check);
 /* Returns true if the status is exactly "critical". An unknown status is not critical. */
 bool catalog_check_is_critical(const struct catalog_check *check);
 
-/* Returns true if the check affects the health of the service, that is, if it belongs to the
- * service or is a node-level check. Both must be on the same node. */
+/* Returns true if the check affects the health of the service. That is the case for the service's
+ * own checks and for node-level checks. The check and the service must be on the same node. */
 bool catalog_check_concerns(const struct catalog_check *check,
                             const struct catalog_service *service);
 
@@ -154,10 +154,11 @@ bool catalog_check_concerns(const struct catalog_check *check,
 int catalog_node_get(struct store_txn *txn, struct slice node, struct catalog_node *out);
 /* Like catalog_node_get, but looks up the node by its full ID in text form. */
 int catalog_node_get_by_id(struct store_txn *txn, struct slice id, struct catalog_node *out);
-/* Looks up a node by name or, failing that, by a unique ID prefix, as catalog/node/:node,
- * catalog/node-services/:node and DNS node lookups do. The prefix must have an even number of hex
- * digits and may contain dashes anywhere. If its length is odd, the last character is ignored.
- * `out` borrows from the transaction. Returns STORE_ENOTFOUND unless exactly one node matches. */
+/* Looks up a node by name or, if no name matches, by a unique ID prefix. catalog/node/:node,
+ * catalog/node-services/:node and DNS node lookups work this way. If the prefix has an odd length,
+ * its last character is ignored. The rest must have an even number of hex digits, and may contain
+ * dashes anywhere. `out` borrows from the transaction. Returns STORE_ENOTFOUND unless exactly one
+ * node matches. */
 int catalog_node_find(struct store_txn *txn, struct slice name_or_id, struct catalog_node *out);
 /* Looks up a service instance by node name and service ID. `out` borrows from the transaction.
  * Returns STORE_ENOTFOUND if there is none. */
@@ -172,9 +173,9 @@ int catalog_check_get(struct store_txn *txn, struct slice node, struct slice che
 int catalog_nodes_count(struct store_txn *txn, uint64_t *count);
 
 /* An iterator over catalog records, ordered by node name and then by ID. The struct needs no
- * initialization, and must not be moved during the scan because it contains the prefix. Each
- * successful _begin call must be paired with catalog_scan_end. The records borrow from the
- * transaction, in which several scans may run at once. */
+ * initialization. It must not be moved during the scan, because the scan points to the key prefix
+ * inside the struct. Each successful _begin call must be paired with catalog_scan_end. The records
+ * borrow from the transaction. One transaction may run several scans at once. */
 struct catalog_scan {
     struct store_scan scan;
     /* True if no store scan is open, because the name was invalid or the scan has ended. */
@@ -227,14 +228,15 @@ int catalog_index_nodes(struct store_txn *txn, uint64_t *index);
 int catalog_index_services(struct store_txn *txn, uint64_t *index);
 /* Like catalog_index_nodes, for the checks table. */
 int catalog_index_checks(struct store_txn *txn, uint64_t *index);
-/* Gets the X-Consul-Index of a service name, which covers its instances and their nodes and checks.
- * For a name without instances, this is the index at which any service name last disappeared. If
- * none ever has, it is the highest index of the three tables. Returns 0 or a store error. */
+/* Gets the X-Consul-Index of a service name. The index covers the service's instances and their
+ * nodes and checks. For a name without instances, the result is the last index at which any service
+ * lost its last instance. If that has never happened, the result is the highest index of the nodes,
+ * services and checks tables. Returns 0 or a store error. */
 int catalog_index_service(struct store_txn *txn, struct slice service, uint64_t *index);
-/* Helps caches to invalidate selectively. Calls `each` for every node whose checks have changed
- * since catalog_index_checks was `since`, possibly more than once per node. The node name borrows
- * from the transaction. Only the last few dozen changes are recorded. Returns false if they do not
- * reach back to `since`, if `each` returns false, or on a read error. */
+/* Calls `each` for every node whose checks changed after index `since` of the checks table, so that
+ * a cache can reread only those nodes. A node may be reported more than once. The node name borrows
+ * from the transaction. Only the last few dozen changes are recorded. Returns false if the recorded
+ * changes do not reach back to `since`, if `each` returns false, or on a read error. */
 bool catalog_checks_changed(struct store_txn *txn, uint64_t since,
                             bool (*each)(void *context, struct slice node), void *context);
 

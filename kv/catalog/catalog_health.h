@@ -12,8 +12,8 @@
 #include "kv/util/buffer.h"
 #include "kv/util/slice.h"
 
-/* The iterator; initialize it to zero. It caches the checks of one node, because a node may have
- * thousands of instances and checks, and one scan per instance would take quadratic time. */
+/* The iterator; initialize it to zero. It caches the checks of one node. A node may have thousands
+ * of instances and checks, so scanning its checks once per instance would take quadratic time. */
 struct catalog_health {
     struct buffer checks; /* Array of struct catalog_check, sorted by service ID and check ID. */
     struct slice node;    /* The node whose checks are cached, or empty if there is none. */
@@ -22,12 +22,11 @@ struct catalog_health {
     bool of_node; /* True while `at` is still among the node-level checks. */
 };
 
-/* Starts iterating over the checks of an instance, or over only the node-level checks if
- * `service_id` is empty. For speed, visit the instances of one node consecutively, as
- * catalog_instances_next returns them.
- *
- * `node` is the name as stored. Both names are borrowed from `txn`, which must be the same in all
- * calls. Returns 0 or a store error. */
+/* Starts iterating over the checks of an instance. If `service_id` is empty, only the node-level
+ * checks are returned. For speed, visit all instances of one node before moving to the next node;
+ * catalog_instances_next returns them in that order. `node` must be spelled as in the store. Both
+ * names are borrowed from `txn`, and all calls must use the same transaction. Returns 0 or a store
+ * error. */
 int catalog_health_begin(struct catalog_health *health, struct store_txn *txn, struct slice node,
                          struct slice service_id);
 /* Returns the next check, or NULL at the end. Node-level checks come before the service's checks,

@@ -13,8 +13,8 @@
  * NULs. */
 enum { CATALOG_KEY_BYTES_MAX = 3 * CATALOG_NAME_BYTES_MAX + 2 };
 
-/* A key made of lower-case parts that are separated by NULs. It has a fixed size so that it can
- * live on the stack, because reads must not allocate. */
+/* A key made of lower-case parts that are separated by NULs. Reads must not allocate, so the key
+ * has a fixed size and can live on the stack. */
 struct catalog_key {
     size_t size;
     char data[CATALOG_KEY_BYTES_MAX];
@@ -55,14 +55,14 @@ int catalog_scan_next(struct catalog_scan *scan, struct slice *key, struct slice
 #define CATALOG_INDEX_SERVICES SLICE_LITERAL("services")
 #define CATALOG_INDEX_CHECKS SLICE_LITERAL("checks")
 #define CATALOG_INDEX_EXTINCTION SLICE_LITERAL("service_last_extinction")
-/* Name of the record that lists recent check changes. It is in STORE_META because only this
- * server's caches need it. It starts with the index of the checks table (u64). Then, for each
- * change, newest first, it has the previous index (u64) and the node name (string). The record may
- * be truncated at any byte. */
+/* Name of the record that lists recent changes of checks. The record is in STORE_META because only
+ * this server's caches need it. It starts with the index of the checks table (u64). The changes
+ * follow, newest first. Each consists of the table's index before the change (u64) and the node
+ * name (string). The record may be truncated at any byte. */
 #define CATALOG_RECENT_CHECKS SLICE_LITERAL("recent-checks")
-/* Returns a reader over the changes in the CATALOG_RECENT_CHECKS record, borrowed from the
- * transaction. The reader is empty if the record's index is not `index`, as happens after a
- * restore. */
+/* Returns a reader over the changes in the CATALOG_RECENT_CHECKS record. The reader borrows from
+ * the transaction. It is empty if the index at the start of the record differs from `index`, as
+ * happens after a restore. */
 struct reader catalog_recent_checks_at(struct store_txn *txn, uint64_t index);
 /* Each service that has instances has a STORE_INDEX record, named with this prefix and the
  * lower-case service name. */

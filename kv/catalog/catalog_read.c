@@ -114,9 +114,9 @@ int catalog_node_get_by_id(struct store_txn *txn, struct slice id, struct catalo
 }
 
 /* Converts an ID prefix to the stored form: lower case, with dashes after 8, 12, 16 and 20 digits.
- * Returns false if `text` is not a valid prefix. Like Consul, it drops the last character if the
- * length is odd, ignores up to four dashes in any position, and requires an even number of
- * digits. */
+ * Returns false if `text` is not a valid prefix. The rules are Consul's: the last character is
+ * dropped if the length is odd, up to four dashes are ignored in any position, and the number of
+ * digits must be even. */
 static bool node_find_prefix(struct slice text, char out[UUID_TEXT_BYTES], size_t *size)
 {
     enum {
@@ -344,8 +344,9 @@ int catalog_instances_next(struct catalog_scan *scan, struct catalog_service *se
     if (rc != 0) {
         return rc;
     }
-    /* The rest of the key after the service name is the key of the service record, which in turn
-     * starts with the key of the node record. Both can be used without copying. */
+    /* The key consists of the service name, the node name and the service ID. The last two parts
+     * form the key of the service record, and the node name alone is the key of the node record.
+     * Neither key needs to be copied. */
     assert(key.size >= scan->prefix_size);
     const struct slice service_key =
         slice_from(key.data + scan->prefix_size, key.size - scan->prefix_size);
@@ -435,8 +436,8 @@ int catalog_service_exists(struct store_txn *txn, struct slice service)
     return rc;
 }
 
-/* Gets the highest index of the three catalog tables. This is the index of an unknown service as
- * long as no service name has ever disappeared. */
+/* Gets the highest index of the three catalog tables. Unknown services report this index until some
+ * service loses its last instance for the first time. */
 static int index_service_never(struct store_txn *txn, uint64_t *index)
 {
     const struct slice names[] = {CATALOG_INDEX_NODES, CATALOG_INDEX_SERVICES,

@@ -30,7 +30,8 @@ static bool tuple_next(struct reader *it, uint32_t width, struct tuple *out)
     return true;
 }
 
-/* Orders entries by key. Equal keys keep their input order, because qsort is not stable. */
+/* Orders entries by key. qsort is not stable, so entries with equal keys are compared by their
+ * input position. */
 static int tuple_compare(const void *left, const void *right)
 {
     const struct tuple *a = left;

@@ -1,9 +1,11 @@
 #ifndef SERVER_AGENT_AGENT_H
 #define SERVER_AGENT_AGENT_H
 
-/* The agent manages the services and checks that local clients and the configuration register on
- * this node. It runs the checks and keeps the catalog in sync, including the node's own record. It
- * sends changes immediately, retries failed writes, and compares all records about once a minute.
+/* The agent manages the services and checks that are registered on this node, by local clients or
+ * in the configuration. It runs the checks and keeps the catalog in sync, including the node's own
+ * record. It sends changes immediately and retries failed writes. About once a minute it does a
+ * "full comparison" (anti-entropy) of all local records with the catalog.
+ *
  * Registrations from clients are saved in data_dir/services and data_dir/checks, so they survive a
  * restart. */
 
@@ -42,13 +44,14 @@ typedef void (*agent_catalog_done)(void *context, int error, const struct comman
 
 enum { AGENT_PROPOSALS_MAX = 4 }; /* Maximum number of an agent's catalog writes in flight. */
 
-/* The agent's interface to the catalog. A server implements it with its own replica, and a client
- * agent with requests to a server. All calls and callbacks happen on the event loop. Each call must
- * be completed exactly once, even after agent_free(). Arguments are borrowed for the call. */
+/* The agent's interface to the catalog. A server implements it on its own copy of the replicated
+ * state. A client agent implements it with requests to a server. All calls and callbacks happen on
+ * the event loop. The implementation must run the completion callback of each call exactly once,
+ * even after agent_free(). Arguments are borrowed for the call. */
 struct agent_catalog {
     void *context; /* passed as the first argument to each function */
-    /* Reads the records of `node`. If `stale` is set, data of any age is acceptable. The reader may
-     * be called before fetch returns. */
+    /* Reads the records of `node`. If `stale` is set, data of any age is acceptable. The callbacks
+     * in `reader` may run before fetch returns. */
     void (*fetch)(void *context, struct slice node, bool stale,
                   const struct agent_catalog_reader *reader);
     /* Registers a node, service or checks. This function and send_deregister never call `done`
@@ -65,7 +68,7 @@ struct agent_catalog {
 };
 
 /* Options for agent_new(). Everything is borrowed until agent_free() returns. The event loop must
- * run once more after that. */
+ * run once more after agent_free(). */
 struct agent_options {
     uv_loop_t *loop;
     /* Supplies the node's name, the check settings and the service definitions. If it has no
@@ -95,13 +98,14 @@ int agent_new(const struct agent_options *options, struct agent **out, struct er
  * loop must keep running to finish pending disk writes and release the memory. Accepts NULL. */
 void agent_free(struct agent *agent);
 
-/* Sets the number of cluster members. Full comparisons become less frequent as the cluster grows,
- * which limits the load on the servers. */
+/* Sets the number of cluster members. The larger the cluster, the less often the agent compares all
+ * its records with the catalog. This limits the load on the servers. */
 void agent_cluster_size(struct agent *agent, size_t members);
 
-/* Runs all checks and compares all records immediately, and calls options.on_settled once the
- * catalog has the results. Call it when the agent reconnects after being cut off, because the
- * catalog's view of this node may be very old. agent_new() calls it too. */
+/* Immediately runs all checks and compares all local records with the catalog. Calls
+ * options.on_settled once the catalog has the results. Call this function when the agent reconnects
+ * after being cut off, because the catalog's view of this node may be very old. agent_new() also
+ * calls this function. */
 void agent_settle(struct agent *agent);
 /* Returns whether the most recent agent_settle() has completed and no sync is overdue. */
 bool agent_is_settled(const struct agent *agent);
@@ -119,20 +123,22 @@ bool agent_set_ties(struct agent *agent, struct slice ties);
 /* Permanently stops all writes to the catalog. Call it when the node leaves the cluster, because
  * the leader then removes the node from the catalog. */
 void agent_retire(struct agent *agent);
-/* Schedules a full comparison as soon as possible. Call it when someone else may have changed this
- * node's records in the catalog. */
+/* Schedules a comparison of all local records with the catalog as soon as possible. Call it when
+ * someone else may have changed this node's records in the catalog. */
 void agent_catalog_changed(struct agent *agent);
 /* Returns the number of comparisons since startup that found a record which someone else had added
  * or changed, and which the agent therefore had to remove or overwrite. */
 uint64_t agent_repairs(const struct agent *agent);
-/* Schedules a full comparison, because a new leader may lack writes that were sent to the previous
- * one. A random delay keeps the agents from all comparing at once. */
+/* Schedules a comparison of all local records with the catalog, because a new leader may lack
+ * writes that were sent to the previous leader. A random delay keeps the agents from all comparing
+ * at once. */
 void agent_leader_changed(struct agent *agent);
 
 /* Replaces the services and checks of the previous configuration with those of `config` (SIGHUP).
  * Registrations from clients remain, unless `config` defines the same id. Returns AGENT_OK, or an
- * agent_error with a message in `err`. On failure the agent restores the definitions in
- * options->config, so that must still hold the last configuration that was applied. */
+ * agent_error with a message in `err`. On failure the agent restores the definitions from
+ * options->config. The caller must therefore leave the previous configuration in options->config
+ * until this function returns. */
 int agent_reload(struct agent *agent, const struct config *config, struct errmsg *err);
 
 /* Validates the services and checks in `config` without applying them. Appends one line to
@@ -164,9 +170,9 @@ struct agent_client {
  * AGENT_EINTERNAL with Consul's message in `err`. */
 int agent_service_register(struct agent *agent, const struct agent_client *client,
                            const json_t *definition, bool replace_checks, struct errmsg *err);
-/* Removes a service and its checks. An unknown id succeeds for an unrestricted client and is
- * AGENT_EINTERNAL for other clients. Returns AGENT_OK, or AGENT_EDENIED or AGENT_EINTERNAL with
- * Consul's message in `err`. */
+/* Removes a service and its checks. If the id is unknown, the call succeeds for a client without
+ * ACL restrictions and returns AGENT_EINTERNAL for any other client. Returns AGENT_OK, or
+ * AGENT_EDENIED or AGENT_EINTERNAL with Consul's message in `err`. */
 int agent_service_deregister(struct agent *agent, const struct agent_client *client,
                              struct slice id, struct errmsg *err);
 /* Adds or replaces a check. `definition` is the parsed request body and is borrowed for the call. A
@@ -174,14 +180,14 @@ int agent_service_deregister(struct agent *agent, const struct agent_client *cli
  * AGENT_EINTERNAL with Consul's message in `err`. */
 int agent_check_register(struct agent *agent, const struct agent_client *client,
                          const json_t *definition, struct errmsg *err);
-/* Removes a check. An unknown id succeeds for an unrestricted client and is AGENT_EINTERNAL for
- * other clients. Returns AGENT_OK, or AGENT_EDENIED or AGENT_EINTERNAL with Consul's message in
- * `err`. */
+/* Removes a check. If the id is unknown, the call succeeds for a client without ACL restrictions
+ * and returns AGENT_EINTERNAL for any other client. Returns AGENT_OK, or AGENT_EDENIED or
+ * AGENT_EINTERNAL with Consul's message in `err`. */
 int agent_check_deregister(struct agent *agent, const struct agent_client *client, struct slice id,
                            struct errmsg *err);
 /* Returns whether `status` is "passing", "warning" or "critical", the only values that clients may
- * send. Configuration files are exempt: Consul accepts any status there, some packages rely on
- * that, and the check's first run corrects it. */
+ * send. Configuration files may contain any status, because Consul allows that and some packages
+ * rely on it. The check's first run then sets a proper status. */
 bool agent_status_valid(struct slice status);
 /* Sets the status and output of a TTL check and restarts its TTL. `output` is copied and is
  * truncated to the check's limit. Returns AGENT_OK, AGENT_EDENIED, or AGENT_EINTERNAL if there is
@@ -190,9 +196,9 @@ int agent_check_update_ttl(struct agent *agent, const struct agent_client *clien
                            struct slice check_id, const char *status, struct slice output,
                            struct errmsg *err);
 /* Turns maintenance mode on or off for a service by adding or removing a critical check. `reason`
- * is copied and may be empty. Enabling it again does not change the reason. Returns AGENT_OK, or an
- * agent_error with Consul's message in `err`. An unknown service is AGENT_ENOTFOUND for an
- * unrestricted client. */
+ * is copied and may be empty. If maintenance is already on, the old reason is kept. Returns
+ * AGENT_OK, or an agent_error with Consul's message in `err`. If the service is unknown, a client
+ * without ACL restrictions gets AGENT_ENOTFOUND. */
 int agent_service_maintenance(struct agent *agent, const struct agent_client *client,
                               struct slice service_id, bool enable, struct slice reason,
                               struct errmsg *err);
@@ -204,8 +210,8 @@ int agent_node_maintenance(struct agent *agent, const struct agent_client *clien
 
 /* --- registered services and checks --- */
 
-/* A registered service, owned by the agent. A pointer to it is valid until the registrations next
- * change. */
+/* A registered service, owned by the agent. A pointer to it is valid only until the next change to
+ * the agent's registrations. */
 struct agent_service;
 
 /* Iterates over the services in order of id. Set `*position` to 0 before the first call. Returns
@@ -231,15 +237,16 @@ void agent_sync_node(const struct agent *agent, struct catalog_node *node, struc
 
 /* --- waiting requests --- */
 
-/* A request that waits for a service to change, or for its own change to reach the catalog. Embed
- * it in the request's state. */
+/* A request that waits, either for a service to change or for the request's own change to reach the
+ * catalog. Embed this struct in the request's state. */
 struct agent_waiter {
     /* Called once when the wait ends. */
     void (*on_wake)(struct agent_waiter *waiter);
     uint64_t deadline_ms; /* in uv_now() time */
     /* The remaining fields are private to the agent. */
-    uint64_t generation; /* Wait until the catalog has all changes up to this generation. */
-    uint64_t stored;     /* Wait until agent_store_written() reaches this value. */
+    /* Local changes are numbered. Wait until the catalog has all changes up to this number. */
+    uint64_t generation;
+    uint64_t stored; /* Wait until agent_store_written() reaches this value. */
     struct agent_waiter *next, *previous;
     bool waiting;
 };
@@ -251,11 +258,10 @@ bool agent_wait(struct agent *agent, struct agent_waiter *waiter);
 /* Waits until all earlier changes have reached both the catalog and the disk. A client that
  * registers a service can then find it in the catalog, and the registration survives a restart. The
  * wait ends after AGENT_SYNCED_MS_MAX at the latest, because registration must also succeed without
- * a leader.
+ * a leader. `waiter` must stay valid until it is woken or cancelled.
  *
- * `waiter` must stay valid until it is woken or cancelled. Returns false without using the waiter
- * if there is nothing to wait for, because the catalog and the disk are each either up to date or
- * known to be unavailable. */
+ * Returns false without using the waiter if there is nothing to wait for. There is no wait for a
+ * catalog or a disk that is already up to date or is known to be unavailable. */
 bool agent_wait_synced(struct agent *agent, struct agent_waiter *waiter);
 /* Ends a wait without calling on_wake. Has no effect if the waiter is not waiting. */
 void agent_wait_cancel(struct agent_waiter *waiter);

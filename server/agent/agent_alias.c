@@ -8,16 +8,17 @@
 #include "server/agent/agent_internal.h"
 #include "server/base/log.h"
 
-/* The result of an alias check so far. It comes from the first critical check, or otherwise from
- * the last check with a warning. */
+/* The result of an alias check while the checks that it follows are being examined. The first
+ * critical check determines the result. If none is critical, the last check with a warning does. */
 struct alias_verdict {
     enum probe_status status;
     struct buffer output;
 };
 
-/* Adds one followed check to the result. Returns true if the check is critical, which makes the
- * result final. The output of another alias check is not quoted, because two aliases that follow
- * each other would then grow their outputs without limit. */
+/* Merges the state of one check that the alias follows into `verdict`. Returns true if that check
+ * is critical, in which case the result is final. If that check is itself an alias, its output is
+ * not quoted. Otherwise two aliases that follow each other would grow their outputs without
+ * limit. */
 static bool alias_add(struct alias_verdict *verdict, struct slice name, struct slice type,
                       struct slice status, struct slice output)
 {
@@ -50,16 +51,16 @@ static void alias_add_missing(const struct agent_check *check, struct alias_verd
 }
 
 /* Returns whether an alias follows the given check. An alias follows the checks of its service and
- * the node-level checks. Unlike Consul, we exclude node-level aliases, because two of them would
- * keep each other critical forever. */
+ * the node-level checks. Unlike Consul, we skip node-level checks that are themselves aliases,
+ * because two such checks would keep each other critical forever. */
 static bool alias_concerns(struct slice alias_service, struct slice service_id, struct slice type)
 {
     return service_id.size == 0 ? !slice_equal(type, SLICE_LITERAL("alias"))
                                 : slice_equal(service_id, alias_service);
 }
 
-/* Evaluates an alias against the local checks. Returns false if a followed check has had no result
- * since startup. */
+/* Evaluates an alias against the local checks. Returns false if one of the checks that the alias
+ * follows has had no result since startup. */
 static bool alias_look_here(const struct agent_check *check, struct alias_verdict *verdict)
 {
     const struct agent *agent = check->agent;

@@ -136,7 +136,7 @@ void agent_service_note_foreign(struct agent *agent, struct slice id)
     struct agent_service *service = agent_service_obtain(agent, id);
 
     if (service == NULL) {
-        return; /* Out of memory. The next comparison finds the service again. */
+        return; /* Out of memory. The next comparison with the catalog finds the service again. */
     }
     log_write(LOG_INFO, "agent",
               "Removing a service from the catalog because it is not registered with this agent: "
@@ -152,7 +152,7 @@ void agent_check_note_foreign(struct agent *agent, struct slice id)
     struct agent_check *check = agent_check_obtain(agent, id);
 
     if (check == NULL) {
-        return; /* Out of memory. The next comparison finds the check again. */
+        return; /* Out of memory. The next comparison with the catalog finds the check again. */
     }
     log_write(
         LOG_INFO, "agent",

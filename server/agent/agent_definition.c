@@ -22,7 +22,8 @@ enum {
     {(name), (type), offsetof(struct agent_check_definition, member)}
 
 /* Fields from later Consul versions are accepted and ignored, so that newer clients can register.
- * agent_definition_refuse_kinds() rejects those that would change what the check does. */
+ * If such a field would change what the check does, agent_definition_refuse_kinds() rejects the
+ * check. */
 static const struct json_field check_fields[] = {
     CHECK_FIELD("Name", JSON_FIELD_STRING, name),
     CHECK_FIELD("Notes", JSON_FIELD_STRING, notes),
@@ -48,8 +49,8 @@ static const struct json_field check_fields[] = {
     CHECK_FIELD("AliasService", JSON_FIELD_STRING, alias_service),
     CHECK_FIELD("TLSSkipVerify", JSON_FIELD_BOOL, tls_skip_verify),
     CHECK_FIELD("TLSServerName", JSON_FIELD_STRING, tls_server_name),
-    /* Consul accepts these snake_case spellings from clients. In files it accepts snake_case for
-     * every field. */
+    /* In API requests, Consul accepts only the following snake_case spellings. In files, it accepts
+     * snake_case for every field. */
     CHECK_FIELD("service_id", JSON_FIELD_STRING, service_id),
     CHECK_FIELD("script_args", JSON_FIELD_STRINGS, script_args),
     CHECK_FIELD("docker_container_id", JSON_FIELD_STRING, docker),
@@ -356,8 +357,8 @@ int agent_definition_check_service(const struct agent_service_definition *servic
     if (problem != NULL) {
         return errmsg_set(err, AGENT_EINVAL, "Invalid Weights: %s", problem);
     }
-    /* This is stricter than Consul, which accepts any number and then returns an unusable port in
-     * DNS. */
+    /* Consul accepts any number as a port and then returns an unusable port in DNS. Proconsul
+     * rejects a port that is out of range. */
     if (!service_json_ports_in_range(&service->common)) {
         return errmsg_set(err, AGENT_EINVAL, "Invalid service port: must be between 0 and %d",
                           SERVICE_PORT_MAX);

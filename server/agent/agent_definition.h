@@ -1,9 +1,9 @@
 #ifndef SERVER_AGENT_AGENT_DEFINITION_H
 #define SERVER_AGENT_AGENT_DEFINITION_H
 
-/* Decodes, validates and normalizes the definitions of services and checks. They come from clients,
- * configuration files and data_dir. The error messages match Consul's. These functions do no I/O
- * and have no state. */
+/* Decodes, validates and normalizes the definitions of services and checks. Definitions come from
+ * clients, configuration files and data_dir. The error messages match Consul's. These functions do
+ * no I/O and have no state. */
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -113,9 +113,9 @@ const char *agent_check_type_text(enum agent_check_type type);
 int agent_definition_check_service(const struct agent_service_definition *service,
                                    enum agent_origin origin, struct errmsg *err);
 
-/* Calls `visit` for each check in a service definition, first Check and then the elements of
- * Checks. An empty Check is skipped, as in Consul. Stops at the first nonzero result of `visit` and
- * returns it, or returns 0. */
+/* Calls `visit` for each check in a service definition: first for the "Check" field, then for each
+ * element of "Checks". An empty "Check" is skipped, as in Consul. If `visit` returns nonzero, stops
+ * and returns that value. Otherwise returns 0. */
 int agent_definition_visit_checks(const struct agent_service_definition *service,
                                   int (*visit)(void *context, const json_t *check), void *context);
 

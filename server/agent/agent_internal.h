@@ -40,11 +40,14 @@ enum {
     AGENT_HURRY_MS_MAX = 10 * 1000,
     AGENT_DEREGISTER_MS_MIN = 60 * 1000,
     AGENT_REAP_MS = 30 * 1000,
-    AGENT_FULL_SYNC_MS = 60 * 1000, /* interval between full comparisons, plus or minus 25% */
-    /* As in Consul, each doubling of the cluster beyond this size adds AGENT_FULL_SYNC_MS to the
-     * interval. */
+    /* interval between comparisons of all local records with the catalog, plus or minus 25% */
+    AGENT_FULL_SYNC_MS = 60 * 1000,
+    /* A cluster size. As in Consul, each doubling of the cluster beyond this size adds
+     * AGENT_FULL_SYNC_MS to the interval between comparisons with the catalog. */
     AGENT_FULL_SYNC_MEMBERS = 128,
-    AGENT_NEW_LEADER_MS = 3000, /* longest random delay of the comparison after a leader change */
+    /* longest random delay before the agent compares its records with the catalog after a leader
+     * change */
+    AGENT_NEW_LEADER_MS = 3000,
     AGENT_RETRY_MS_MIN = 500,
     /* Upper limit of the backoff after the catalog has rejected a record, before jitter. */
     AGENT_RETRY_MS_MAX = 15 * 1000,
@@ -69,8 +72,9 @@ enum {
 #define AGENT_SERVICE_MAINTENANCE_PREFIX "_service_maintenance:"
 
 enum agent_sync_state {
-    AGENT_SYNC_UNKNOWN, /* The next full comparison decides whether to send the record. */
-    AGENT_SYNC_DIRTY,   /* The record has changed locally and must be sent. */
+    /* The next comparison with the catalog decides whether to send the record. */
+    AGENT_SYNC_UNKNOWN,
+    AGENT_SYNC_DIRTY, /* The record has changed locally and must be sent. */
     AGENT_SYNC_DONE,
 };
 
@@ -81,7 +85,9 @@ struct agent_sync {
     bool seen;           /* The current comparison has found the record in the catalog. */
     bool written;        /* A write has ended since the current comparison began. */
     uint64_t generation; /* number of the latest local change */
-    uint64_t oldest;     /* first change that the catalog lacks; valid while dirty or in flight */
+    /* number of the first change that the catalog lacks; meaningful only while the record is dirty
+     * or being sent */
+    uint64_t oldest;
 };
 
 struct agent_service {
@@ -91,7 +97,9 @@ struct agent_service {
     struct buffer encoded;         /* encoded catalog record, with zero Raft indexes */
     struct catalog_service record; /* points into `encoded` */
     bool from_config;
-    bool stale;   /* Set during a reload until the new configuration defines the service. */
+    /* Set at the start of a reload, and cleared if the new configuration still defines the
+     * service. */
+    bool stale;
     bool deleted; /* The service is deregistered, but has yet to be removed from the catalog. */
     struct agent_sync sync;
 
@@ -116,12 +124,16 @@ struct agent_check {
     enum probe_status status;
     struct buffer output;
     bool from_config;
-    bool stale; /* Set during a reload until the new configuration defines the check. */
+    /* Set at the start of a reload, and cleared if the new configuration still defines the
+     * check. */
+    bool stale;
     bool deleted;
-    bool output_deferred; /* A change to the output alone is waiting until output_due_ms. */
-    bool ran;             /* False while agent_settle() waits for this check to run. */
-    bool reported;        /* A client has sent an update since the check was registered. */
-    /* The check has had no result since startup. The catalog may have the last one. */
+    /* Only the output has changed. The agent sends it to the catalog at output_due_ms. */
+    bool output_deferred;
+    bool ran;      /* False while agent_settle() waits for this check to run. */
+    bool reported; /* A client has sent an update since the check was registered. */
+    /* The check has had no result since startup. The catalog may still have the result from before
+     * the restart. */
     bool unjudged;
     struct agent_sync sync;
     uint64_t output_due_ms;
@@ -155,11 +167,11 @@ struct agent {
     uint64_t next_generation;
     struct agent_store *store; /* NULL if nothing is saved to disk */
     uint64_t check_update_interval_ms;
-    uint64_t output_bytes_max; /* output limit for checks that do not set a lower one */
+    uint64_t output_bytes_max; /* output size limit in bytes, unless a check sets a lower limit */
     bool discard_output;
     struct agent_scripts scripts;
     struct tls_context *tls; /* system CA certificates for HTTPS checks; NULL until loaded */
-    /* agent_options.tls, which is used instead of `tls` if it is set */
+    /* a copy of agent_options.tls; if not NULL, checks use it instead of the `tls` field */
     struct tls_context *const *own_tls;
     struct agent_tls_work *tls_work; /* the job that is loading the CA certificates, or NULL */
     bool tls_ready;                  /* Loading has finished. If it failed, `tls` is NULL. */
@@ -178,12 +190,12 @@ struct agent {
     struct agent_proposal *proposals;
     unsigned proposals_in_flight;
     struct agent_sync node;
-    bool compared; /* A full comparison has succeeded at least once. */
+    bool compared; /* A comparison of all records with the catalog has succeeded at least once. */
     /* The last comparison found that this node's serfHealth check was not passing. */
     bool node_failed;
     struct agent_fetch *fetch; /* catalog read in progress, or NULL */
     bool fetch_again;          /* The catalog may have changed since `fetch` began. */
-    uint64_t full_sync_ms;     /* interval between full comparisons */
+    uint64_t full_sync_ms;     /* interval between comparisons of all records with the catalog */
     uint64_t full_due_ms;
     uint64_t retry_at_ms;
     uint64_t backoff_ms;
@@ -196,16 +208,18 @@ struct agent {
     struct agent_waiter waiters; /* list head of the requests that wait for a change */
     /* list head of the requests that wait for the catalog and the disk */
     struct agent_waiter sync_waiters;
-    /* Set when a wait for the catalog or for the disk, respectively, has timed out. Requests skip
-     * that wait until the catalog or the disk responds again. */
+    /* sync_is_late is set when a wait for the catalog has timed out. Requests then do not wait for
+     * the catalog until it responds again. store_is_late does the same for the disk. */
     bool sync_is_late, store_is_late;
 
     /* agent_settle.c */
     void (*on_settled)(void *context);
     void (*on_unsettled)(void *context);
     void *context;
-    bool settling;          /* The catalog's view of this node may be very old. */
-    bool settle_compared;   /* A full comparison has completed since agent_settle(). */
+    /* agent_settle() is in progress, so the catalog's view of this node may be very old. */
+    bool settling;
+    /* A comparison of all records with the catalog has completed since agent_settle(). */
+    bool settle_compared;
     uint64_t settle_due_ms; /* After this time, stop waiting for checks that have not run. */
     uint64_t overdue_ms;    /* when the pending sync becomes overdue; 0 after any progress */
 };
@@ -219,19 +233,19 @@ uint64_t agent_random(uint64_t bound);
 
 /* --- agent_rights.c --- */
 
-/* Checks that the client may write the service with this name, or this node if the name is empty.
- * Like the next two functions, returns AGENT_OK or an agent_error with Consul's message in
- * `err`. */
+/* Checks that the client has write permission for the named service, or for this node if `service`
+ * is empty. This function and the next two return AGENT_OK, or an agent_error with Consul's message
+ * in `err`. */
 int agent_authorize_name(const struct agent *agent, const struct agent_client *client,
                          struct slice service, struct errmsg *err);
-/* These check that the client may change the service or check with this id. An unknown id is an
- * error unless the client is unrestricted. */
+/* These functions check that the client may change the service or check with this id. An unknown id
+ * is an error unless the client has no ACL restrictions. */
 int agent_authorize_service(const struct agent *agent, const struct agent_client *client,
                             struct slice id, struct errmsg *err);
 int agent_authorize_check(const struct agent *agent, const struct agent_client *client,
                           struct slice id, struct errmsg *err);
-/* Returns the token to store with a definition: the client's token, or the definition's own if
- * `client` is NULL. The result points into one of the two. */
+/* Returns the ACL token to store with a definition. That is the client's token or, if `client` is
+ * NULL, the token in the definition. The result is borrowed from the client or the definition. */
 struct slice agent_token_given(const struct agent_client *client, const json_t *definition);
 /* Returns the token for writing a stored definition to the catalog, or the agent's token if
  * `definition` is NULL. The result is borrowed. */
@@ -241,15 +255,15 @@ struct slice agent_token(const struct agent *agent, const json_t *definition, bo
 
 /* Returns NULL if the check does not exist or is marked as deleted. */
 struct agent_check *agent_check_find(const struct agent *agent, struct slice id);
-/* These also find entries that are marked as deleted. */
+/* These lookup functions also return services and checks that are marked as deleted. */
 struct agent_service *agent_service_find_any(const struct agent *agent, struct slice id);
 struct agent_check *agent_check_find_any(const struct agent *agent, struct slice id);
-/* These return the entry with this id, inserting an empty one if necessary. They return NULL if
- * memory runs out. */
+/* These functions return the service or check with this id, and insert an empty one if none exists.
+ * They return NULL if memory runs out. */
 struct agent_service *agent_service_obtain(struct agent *agent, struct slice id);
 struct agent_check *agent_check_obtain(struct agent *agent, struct slice id);
-/* These remove an entry from its list and free it. A check is freed only after libuv has closed its
- * timer. */
+/* These functions remove a service or check from the agent's list and free it. A check is freed
+ * only after libuv has closed its timer. */
 void agent_service_drop(struct agent *agent, struct agent_service *service);
 void agent_check_drop(struct agent *agent, struct agent_check *check);
 
@@ -262,12 +276,12 @@ void agent_service_set_record(struct agent *agent, struct agent_service *service
 /* Builds the check's catalog record, which points into the check and its service. */
 void agent_check_record(const struct agent *agent, const struct agent_check *check,
                         struct catalog_check *out);
-/* These deregister a service or check: they stop its checks, delete its files and schedule its
- * removal from the catalog. */
+/* These functions deregister a service or check. They stop the affected checks, delete the saved
+ * files and schedule the removal from the catalog. */
 void agent_service_remove(struct agent *agent, struct agent_service *service);
 void agent_check_remove(struct agent *agent, struct agent_check *check);
-/* These schedule the removal of a service or check that the catalog lists for this node but that is
- * not registered here. */
+/* These functions schedule the removal of a service or check from the catalog. Use them when the
+ * catalog lists it for this node but it is not registered with this agent. */
 void agent_service_note_foreign(struct agent *agent, struct slice id);
 void agent_check_note_foreign(struct agent *agent, struct slice id);
 
@@ -288,8 +302,8 @@ void agent_wake(struct agent *agent, uint64_t now_ms);
 /* Registers the services and checks in the configuration. Returns an error at the first invalid
  * definition. */
 int agent_load_config(struct agent *agent, const struct config *config, struct errmsg *err);
-/* These register a service or check that was saved to disk, or log and skip it if it is invalid.
- * `context` is the agent. */
+/* These functions register a service or check that was saved to disk. An invalid definition is
+ * logged and skipped. `context` is the agent. */
 void agent_load_service(void *context, const json_t *document);
 void agent_load_check(void *context, const json_t *document);
 /* Restores the last status that a client sent for a TTL check, unless the TTL has expired. */
@@ -399,8 +413,8 @@ void agent_alias_forget(struct agent_check *check);
 
 /* --- agent_settle.c --- */
 
-/* Calls on_settled if the agent has settled. Returns the time at which to check again, or
- * UINT64_MAX if no timer is needed. */
+/* Calls on_settled if the work that agent_settle() started is complete. Returns the time at which
+ * to call this function again, or UINT64_MAX if no timer is needed. */
 uint64_t agent_settle_turn(struct agent *agent);
 /* Calls on_unsettled and starts settling again if the sync is overdue. Returns the time at which to
  * check again, or UINT64_MAX if no timer is needed. */
@@ -423,8 +437,8 @@ bool agent_tags_compare(struct agent *agent, struct agent_service *service,
 void agent_sync_kick(struct agent *agent);
 /* Records a change to the service or check that `sync` belongs to. */
 void agent_sync_note(struct agent *agent, struct agent_sync *sync, enum agent_sync_state state);
-/* Returns the generation of the first change that the catalog lacks, or UINT64_MAX if it has all
- * changes. */
+/* Returns the number (generation) of the first local change that the catalog lacks, or UINT64_MAX
+ * if the catalog has all changes. */
 uint64_t agent_sync_oldest(const struct agent *agent);
 void agent_sync_on_timer(uv_timer_t *timer);
 void agent_sync_free(struct agent *agent);

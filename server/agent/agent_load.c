@@ -100,8 +100,8 @@ void agent_load_check(void *context, const json_t *document)
         return;
     }
     struct agent_check *check = agent_check_find(agent, slice_from_text(id));
-    /* Ignore the initial status in the definition. It is out of date, and only the catalog may know
-     * the latest one. */
+    /* Ignore the initial status in the saved definition, because it is out of date. Only the
+     * catalog may still have the latest status. */
     check->status = PROBE_CRITICAL;
 }
 
@@ -216,8 +216,8 @@ static int agent_apply_config(struct agent *agent, const struct config *config, 
         agent->checks[i]->stale = agent->checks[i]->from_config;
     }
     agent_set_config(agent, config);
-    /* Definitions that still exist are registered again, which preserves the status of their
-     * checks. */
+    /* Register the definitions of the new configuration. A check that already exists keeps its
+     * status. */
     return agent_load_config(agent, config, err);
 }
 
@@ -235,7 +235,8 @@ int agent_reload(struct agent *agent, const struct config *config, struct errmsg
                   "the reload failed, and the previous service and check definitions could not be "
                   "restored; fix the configuration and reload again: %s",
                   cause.text);
-        return rc; /* Some stale marks may be wrong, so remove nothing. */
+        /* After a failure, entries may be wrongly marked as stale, so do not remove any. */
+        return rc;
     }
     for (size_t i = agent->check_count; i > 0; i--) {
         struct agent_check *check = agent->checks[i - 1];

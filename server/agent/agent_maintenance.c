@@ -1,5 +1,5 @@
-/* Maintenance mode for a service or the node. It is implemented as a critical check that exists for
- * as long as the maintenance lasts. */
+/* Maintenance mode for a service or the node. The mode is implemented as a critical check that
+ * exists for as long as the maintenance lasts. */
 
 #include "server/agent/agent.h"
 

@@ -275,7 +275,8 @@ static bool agent_list_has(const json_t *list, const char *text)
     return false;
 }
 
-/* Removes the service's checks that the new definition does not contain, except for maintenance. */
+/* Removes the service's checks that the new definition does not contain. The maintenance check is
+ * kept. */
 static void agent_service_remove_other_checks(const struct agent_service_input *input)
 {
     struct agent *agent = input->agent;

@@ -1,5 +1,5 @@
-/* Authorizes changes to the agent's registrations, and chooses the ACL token for writing each one
- * to the catalog. */
+/* Authorizes changes to the agent's registrations. Also chooses the ACL token with which each
+ * registration is written to the catalog. */
 
 #include "server/agent/agent_internal.h"
 #include "server/base/json.h"

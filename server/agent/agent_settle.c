@@ -1,7 +1,8 @@
-/* Brings the catalog up to date after the agent starts or reconnects. The catalog's view of this
- * node may be very old at that point. For example, it may still show the local database as the
- * primary. The agent therefore runs all checks immediately and compares all records. It reports
- * itself as settled once the catalog has the results. */
+/* Brings the catalog up to date after the agent starts or reconnects.
+ *
+ * The catalog's view of this node may be very old at that point. For example, it may still show the
+ * local database as the primary. The agent therefore runs all checks immediately and compares all
+ * its records with the catalog. The agent is "settled" once the catalog has the results. */
 
 #include "server/agent/agent_internal.h"
 

@@ -255,8 +255,8 @@ static struct slice agent_store_translate(json_t *document)
     return json_slice(json_object_get(definition, definition == service ? "ID" : "CheckID"));
 }
 
-/* Translates a file that Consul wrote and gives it Proconsul's file name, so that later updates and
- * removals find it. */
+/* Converts a file that Consul wrote to Proconsul's format and renames it as Proconsul would name
+ * it. Later updates and removals can then find the file. */
 static void agent_store_adopt(const struct agent_store *store, enum agent_store_folder folder,
                               const char *path, json_t *document)
 {
@@ -309,8 +309,8 @@ int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
     return AGENT_OK;
 }
 
-/* Returns the queued job for this object that has not started yet, or NULL. A later write reuses
- * that job, so at most one job per object waits while the disk hangs. */
+/* Returns this object's job if one is queued and has not started yet, or NULL. A later write reuses
+ * that job. At most one job per object therefore waits while the disk hangs. */
 static struct agent_store_job *agent_store_waiting(const struct agent_store *store,
                                                    enum agent_store_folder folder,
                                                    const char name[AGENT_STORE_NAME_BYTES])

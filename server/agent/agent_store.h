@@ -42,8 +42,9 @@ void agent_store_free(struct agent_store *store);
  * it. Invalid files are logged and skipped. Files that Consul wrote are translated and renamed.
  * This function blocks and is meant for startup.
  *
- * Returns AGENT_EINTERNAL and fills `err` if the directory cannot be read. That must be an error,
- * because an agent without its saved registrations would remove them all from the catalog. */
+ * Returns AGENT_EINTERNAL and fills `err` if the directory cannot be read. Ignoring this error
+ * would be harmful: an agent that starts without its saved registrations removes them all from the
+ * catalog. */
 int agent_store_load(struct agent_store *store, enum agent_store_folder folder,
                      void (*visit)(void *context, const json_t *document), void *context,
                      struct errmsg *err);
@@ -58,9 +59,9 @@ void agent_store_put(struct agent_store *store, enum agent_store_folder folder, 
 void agent_store_remove(struct agent_store *store, enum agent_store_folder folder, struct slice id);
 /* Returns the number of writes and removals queued since startup. */
 uint64_t agent_store_asked(const struct agent_store *store);
-/* Returns the number of writes and removals that have finished, successfully or not. They finish in
- * order, so an operation is done once this count reaches the value that agent_store_asked()
- * returned after it was queued. */
+/* Returns the number of writes and removals that have finished, successfully or not. Operations
+ * finish in the order in which they were queued. To wait for an operation, call agent_store_asked()
+ * after queueing it, and wait until this count reaches that value. */
 uint64_t agent_store_written(const struct agent_store *store);
 
 #endif

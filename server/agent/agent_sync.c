@@ -1,6 +1,7 @@
 /* Anti-entropy. The agent writes its services and checks to the catalog, and removes any others
  * that the catalog lists for this node. It sends changes immediately, with a few writes in flight.
- * It also compares all records about once a minute and after each failure. */
+ * It also compares all local records with the catalog (a "full comparison") about once a minute and
+ * after each failure. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -12,7 +13,7 @@
 
 enum agent_proposal_kind { AGENT_PROPOSAL_NODE, AGENT_PROPOSAL_SERVICE, AGENT_PROPOSAL_CHECK };
 
-/* Identifies the service or check, and the version of it, that a write contains. */
+/* Identifies the service or check in a catalog write, and which version of it was sent. */
 struct agent_proposal_object {
     char *id;
     uint64_t generation;
@@ -201,9 +202,9 @@ static void agent_compare_check(struct agent *agent, const struct catalog_check 
                          agent_check_equal(&ours, theirs, !check->output_deferred));
 }
 
-/* Finishes the first comparison after startup. Checks that have not run yet retain the status from
- * the catalog. If the catalog shows this node as failed, however, that status is too old to trust,
- * and they become critical until they run. */
+/* Finishes the first comparison with the catalog after startup. A check that has not run yet keeps
+ * the status that the catalog has for it. However, if the catalog shows this node as failed, that
+ * status is too old to trust. The check is then critical until it runs. */
 static void agent_compare_unjudged(struct agent *agent)
 {
     for (size_t i = 0; i < agent->check_count; i++) {
@@ -217,9 +218,10 @@ static void agent_compare_unjudged(struct agent *agent)
     agent_check_kick_aliases(agent);
 }
 
-/* Handles the records that the catalog did not list. Those registered here must be sent. Those
- * awaiting removal are already gone and can be forgotten. With ACLs the removals are still sent,
- * because the agent's token may not be able to see the records. */
+/* Handles the local records that the comparison did not find in the catalog. A registered record
+ * must be sent. A record that awaits removal is already gone and can be forgotten. With ACLs
+ * enabled, the removal is sent anyway, because the agent's token may not be allowed to see the
+ * record. */
 static void agent_compare_rest(struct agent *agent)
 {
     if (!agent->compared) {
@@ -306,7 +308,8 @@ static void agent_sync_failed(struct agent *agent, const char *failure)
 /* The outcome of a write to the catalog. */
 enum agent_outcome {
     AGENT_OUTCOME_DONE,
-    /* Denied by ACLs. The record counts as synced until the next comparison. */
+    /* ACLs denied the write. The record counts as synced until the next comparison with the
+     * catalog. */
     AGENT_OUTCOME_DENIED,
     AGENT_OUTCOME_REFUSED, /* The catalog rejected the record. */
     AGENT_OUTCOME_FAILED,  /* There is no leader, or it is unknown whether the write was applied. */
@@ -336,8 +339,8 @@ uint64_t agent_sync_oldest(const struct agent *agent)
     return oldest;
 }
 
-/* Records the outcome of the write of change `generation`. Returns true if the record now counts as
- * synced. */
+/* Records the outcome of a catalog write. `generation` is the number of the local change that was
+ * sent. Returns true if the record now counts as synced. */
 static bool agent_sync_settle(struct agent_sync *sync, uint64_t generation,
                               enum agent_outcome outcome)
 {
@@ -351,7 +354,7 @@ static bool agent_sync_settle(struct agent_sync *sync, uint64_t generation,
         return false;
     }
     /* Do not resend a rejected record immediately, because that would delay the other records. The
-     * next comparison resends it. */
+     * record is sent again after the next comparison with the catalog. */
     sync->state = outcome == AGENT_OUTCOME_REFUSED ? AGENT_SYNC_UNKNOWN : AGENT_SYNC_DONE;
     return sync->state == AGENT_SYNC_DONE;
 }
@@ -432,8 +435,8 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
     failure =
         error == 0 ? result->error.text : agent->catalog.strerror(agent->catalog.context, error);
     if (error == 0 && result->status == COMMAND_REFUSED) {
-        /* If the node was rejected, back off completely: the catalog would also reject all of its
-         * services and checks. */
+        /* If the catalog rejected the node's record, it would also reject all of the node's
+         * services and checks. In that case, suspend all writes until the retry. */
         outcome =
             proposal->kind == AGENT_PROPOSAL_NODE ? AGENT_OUTCOME_FAILED : AGENT_OUTCOME_REFUSED;
     }
@@ -463,8 +466,8 @@ static void agent_proposal_on_done(void *context, int error, const struct comman
         agent->sync_is_late = false;
         break;
     case AGENT_OUTCOME_REFUSED:
-        /* Someone else may have changed the catalog, so compare soon. Meanwhile, continue with the
-         * other records. */
+        /* Someone else may have changed the catalog, so schedule an early comparison with it.
+         * Meanwhile, continue to send the other records. */
         agent->full_due_ms = agent_sync_back_off(agent, failure, AGENT_RETRY_MS_MAX);
         break;
     case AGENT_OUTCOME_FAILED:
@@ -505,9 +508,9 @@ static void agent_encode_checks(struct buffer *out, const struct catalog_check *
     buffer_deinit(&encoded);
 }
 
-/* Sends a registration and takes ownership of `proposal`. If it contains a service or checks, the
- * catalog leaves the node's record unchanged. If memory runs out, nothing is sent and the records
- * stay dirty. */
+/* Sends a registration and takes ownership of `proposal`. A registration that contains a service or
+ * checks does not change the node's record in the catalog. If memory runs out, nothing is sent and
+ * the records stay dirty. */
 static void agent_send_register(struct agent *agent, struct agent_proposal *proposal,
                                 const struct catalog_service *service, uint32_t check_count,
                                 const struct buffer *checks)
@@ -828,8 +831,8 @@ static void agent_fetch_start(struct agent *agent)
     agent->catalog.fetch(agent->catalog.context, agent_node_name(agent), false, &reader);
 }
 
-/* Marks deferred outputs whose delay has passed for sending. Returns the time when the next one is
- * due. */
+/* A change to a check's output alone is sent after a delay. This function marks the checks whose
+ * delay has passed as needing to be sent. Returns the time at which the next delay ends. */
 static uint64_t agent_sync_release_outputs(struct agent *agent, uint64_t now_ms)
 {
     uint64_t due_ms = UINT64_MAX;
@@ -871,7 +874,8 @@ void agent_sync_on_timer(uv_timer_t *timer)
     }
     if (now_ms >= agent->full_due_ms && agent->fetch == NULL) {
         agent_fetch_start(agent);
-    } else if (now_ms >= agent->full_due_ms) { /* A write failed during a comparison. */
+        /* A write failed while a comparison with the catalog was in progress. */
+    } else if (now_ms >= agent->full_due_ms) {
         agent->fetch_again = true;
         agent->full_due_ms = UINT64_MAX;
     }
@@ -886,8 +890,8 @@ void agent_sync_on_timer(uv_timer_t *timer)
     due_ms = settle_ms < due_ms ? settle_ms : due_ms;
     due_ms = agent->full_due_ms < due_ms ? agent->full_due_ms : due_ms;
     if (due_ms != UINT64_MAX && !uv_is_active((uv_handle_t *)timer)) {
-        /* Never schedule the timer for now, so that the event loop can poll its sockets between two
-         * runs. */
+        /* Wait at least 1 ms, so that the event loop can poll its sockets before this timer fires
+         * again. */
         agent_sync_schedule(agent, due_ms > now_ms ? due_ms : now_ms + 1);
     }
 }

@@ -66,9 +66,9 @@ static uint64_t wait_stored(const struct agent *agent)
     return agent->store == NULL || agent->closing ? UINT64_MAX : agent_store_written(agent->store);
 }
 
-/* Wakes each waiter in `list` that has reached its deadline, or whose changes have reached both the
- * catalog and the disk. `oldest` is the first change that the catalog lacks, and `stored` is the
- * number of finished disk writes. Returns whether any waiter reached its deadline. */
+/* Wakes each waiter in `list` whose deadline has passed, or whose changes have reached both the
+ * catalog and the disk. `oldest` is the number of the first change that the catalog lacks. `stored`
+ * is the number of finished disk writes. Returns whether any deadline had passed. */
 static bool wait_wake(struct agent_waiter *list, uint64_t now_ms, uint64_t oldest, uint64_t stored)
 {
     struct agent_waiter woken = {.next = &woken, .previous = &woken};

@@ -1,9 +1,9 @@
 #ifndef SERVER_BASE_DURATION_H
 #define SERVER_BASE_DURATION_H
 
-/* Durations in the syntax of Go's time.ParseDuration and Duration.String, which Consul uses
- * throughout its configuration and HTTP API. The rules and error messages follow Go 1.15, the
- * version that built the Consul release that Proconsul emulates. */
+/* Durations in the syntax of Go's time.ParseDuration and Duration.String. Consul uses this syntax
+ * throughout its configuration and HTTP API. The rules and error messages follow Go 1.15, because
+ * the emulated Consul release was built with that version. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -19,10 +19,9 @@ bool duration_parse(struct slice text, int64_t *ns, struct errmsg *err);
  * NUL-terminated and is truncated to fit `out_bytes`. */
 void duration_format(int64_t ns, char *out, size_t out_bytes);
 
-/* Returns the milliseconds from `then_ms` to `now_ms`, or 0 if `then_ms` is later. The event loop's
- * clock can advance within an iteration, so a callback may record a start time that is later than
- * its caller's `now_ms`. A plain subtraction would then wrap around and cause an immediate
- * timeout. */
+/* Returns the milliseconds from `then_ms` to `now_ms`, or 0 if `then_ms` is later. `then_ms` can be
+ * later because the event loop's clock can advance within an iteration, after the caller has read
+ * `now_ms`. A plain subtraction would then wrap around and cause an immediate timeout. */
 static inline uint64_t duration_since_ms(uint64_t then_ms, uint64_t now_ms)
 {
     return now_ms > then_ms ? now_ms - then_ms : 0;

@@ -2,8 +2,8 @@
 #define SERVER_BASE_FILE_H
 
 /* Reading and writing small files as a whole. All functions block, borrow their arguments, and
- * return 0 or a positive errno value. New files get mode 0600. The Raft log and the snapshots do
- * not use these functions, because tests inject faults into their file operations. */
+ * return 0 or a positive errno value. New files get mode 0600. The Raft log and the snapshots use
+ * separate file operations, into which tests can inject faults. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -19,7 +19,8 @@ int file_read_fd(int fd, size_t bytes_max, struct buffer *out);
 int file_read(const char *path, size_t bytes_max, struct buffer *out);
 
 /* Creates or truncates the file at `path`, writes `content` and syncs the file. A crash can leave
- * the file incomplete. The name of a new file is not durable before file_sync_directory. */
+ * the file incomplete. To make the name of a new file durable, call file_sync_directory
+ * afterwards. */
 int file_write_synced(const char *path, struct slice content);
 
 /* Replaces the file `name` in `directory` atomically, by way of "`name`.tmp". If `durable` is true,

@@ -462,7 +462,7 @@ bool json_repair(struct buffer *out, struct slice json)
             copied = at + step;
         }
     }
-    if (copied > 0) { /* `copied` is nonzero exactly if something was replaced. */
+    if (copied > 0) { /* `copied` is nonzero only if something was replaced. */
         buffer_append(out, json.data + copied, json.size - copied);
     }
     return copied > 0;

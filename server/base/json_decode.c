@@ -91,9 +91,9 @@ static json_t *json_decode_unconst(const json_t *value)
     return pun.out;
 }
 
-/* Checks that `value` is an array of strings. Returns NULL if it is. Otherwise returns the value or
- * the first item that has the wrong type, and sets `*wanted` to the expected Go type. As in Go,
- * null items are replaced with empty strings. */
+/* Checks that `value` is an array of strings, and returns NULL if it is. Otherwise returns the
+ * offending JSON value (`value` itself or its first bad item) and sets `*wanted` to the expected Go
+ * type. As in Go, null items are replaced with empty strings. */
 static const json_t *json_decode_bad_strings(const json_t *value, const char **wanted)
 {
     size_t i;

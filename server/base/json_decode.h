@@ -30,7 +30,7 @@ enum json_field_type {
 };
 
 struct json_field {
-    /* The name as Go spells it, such as "EnableTagOverride". NULL matches every name. */
+    /* The member's name as Go spells it, such as "EnableTagOverride". NULL matches every name. */
     const char *name;
     enum json_field_type type;
     size_t offset; /* offset of the field in the struct; unused for JSON_FIELD_ANY */

@@ -15,9 +15,10 @@
 /* Relaxed ordering is enough, because it does not matter exactly when a level change takes
  * effect. */
 static atomic_int log_level_now = LOG_INFO;
-static atomic_int log_tap_level = LOG_ERROR + 1; /* LOG_ERROR + 1 means that no tap is set. */
+/* lowest level for the callback of log_tap_set(); LOG_ERROR + 1 if there is no callback */
+static atomic_int log_tap_level = LOG_ERROR + 1;
 
-/* This lock is held while the tap is called or replaced. */
+/* This lock is held while the tap (the callback of log_tap_set()) is called or replaced. */
 static pthread_mutex_t log_tap_lock = PTHREAD_MUTEX_INITIALIZER;
 static log_tap log_tap_call;
 static void *log_tap_context;
@@ -71,7 +72,8 @@ const char *log_level_name(enum log_level level)
 
 void log_tap_set(log_tap tap, void *context, enum log_level level)
 {
-    (void)pthread_mutex_lock(&log_tap_lock); /* The tap never logs, so this cannot deadlock. */
+    /* The tap callback never logs, so this cannot deadlock. */
+    (void)pthread_mutex_lock(&log_tap_lock);
     log_tap_call = tap;
     log_tap_context = context;
     atomic_store_explicit(&log_tap_level, tap == NULL ? LOG_ERROR + 1 : (int)level,
@@ -178,7 +180,8 @@ static bool log_is_key_byte(char c)
            c == '-' || c == '.';
 }
 
-/* Returns whether the value consists of exactly one integer conversion, such as "%d" or "%llu". */
+/* Returns whether the text from `begin` to `end` is exactly one printf integer conversion, such as
+ * "%d" or "%llu". */
 static bool log_is_integer(const char *begin, const char *end)
 {
     const char *at = begin + 1;
@@ -189,8 +192,8 @@ static bool log_is_integer(const char *begin, const char *end)
     return *begin == '%' && at + 1 == end && strchr("diu", *at) != NULL;
 }
 
-/* Parses the field at `at` and the space after it. Returns the position that follows, or NULL if
- * there is no field. */
+/* Parses the key=value field at `at` and the space after it. Returns the position after both, or
+ * NULL if there is no field at `at`. */
 static const char *log_take_mark(const char *format, const char *at, struct log_mark *out)
 {
     const char *key = at;

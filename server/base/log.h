@@ -23,7 +23,8 @@ enum log_level { LOG_TRACE, LOG_DEBUG, LOG_INFO, LOG_WARN, LOG_ERROR };
 bool log_level_parse(const char *text, enum log_level *level);
 /* Sets the lowest level that is written to the outputs. The default is LOG_INFO. */
 void log_level_set(enum log_level level);
-/* Returns whether an event of this level would reach the outputs or the tap. */
+/* Returns whether an event of this level would reach the outputs or the callback of
+ * log_tap_set(). */
 bool log_enabled(enum log_level level);
 
 /* Logs an event. `module` is a dotted name such as "agent.http". Control characters are escaped so
@@ -71,9 +72,9 @@ const char *log_level_name(enum log_level level);
 /* A callback that receives log events. It may be called from any thread, but calls never overlap.
  * It must not log or block. The event is valid only during the call. */
 typedef void (*log_tap)(void *context, const struct log_event *event);
-/* Installs the single tap, or removes it if `tap` is NULL. The tap receives every event at `level`
- * or above, regardless of log_level_set. When this function returns, no call to the previous tap is
- * in progress. */
+/* Installs `tap` as the only callback that receives log events, or removes the callback if `tap` is
+ * NULL. The callback receives every event at `level` or above, regardless of log_level_set. When
+ * this function returns, no call to the previous callback is in progress. */
 void log_tap_set(log_tap tap, void *context, enum log_level level);
 
 /* --- Outputs (log_output.c) --- */

@@ -52,7 +52,7 @@ struct metrics_entry {
 };
 
 struct metrics {
-    /* The first `count` entries are set and never change. */
+    /* The first `count` pointers are set. Once set, a pointer never changes. */
     struct metrics_entry *entries[METRICS_MAX];
     atomic_int count;
     char *prefix;
@@ -236,8 +236,8 @@ static void metrics_add_double(_Atomic double *to, double value)
     }
 }
 
-/* Extends min and max to include `value`. For the `first` event of an interval, both are set to
- * `value`. */
+/* Updates the entry's min and max with `value`. If `first` is set, this is the first event of an
+ * interval, and both become `value`. */
 static void metrics_widen(struct metrics_entry *entry, double value, bool first)
 {
     double old = atomic_load_explicit(&entry->min, memory_order_relaxed);
@@ -450,8 +450,8 @@ static size_t metrics_sorted(struct metrics *metrics, struct metrics_entry *out[
     return count;
 }
 
-/* Returns the interval for JSON output. That is the last complete interval, or the current one if
- * none is complete yet. */
+/* Returns the statistics to show in the JSON output. They are those of the last complete interval,
+ * or of the current interval if none is complete yet. */
 static struct metrics_sum metrics_shown(const struct metrics *metrics, struct metrics_entry *entry)
 {
     return metrics->last_start_s == 0 ? metrics_current(entry) : entry->last;
@@ -616,8 +616,8 @@ static void metrics_put_flat(struct buffer *out, const char *text)
     }
 }
 
-/* Estimates the `q` quantile of the samples in the last and the current interval. Returns NAN if
- * there are none. */
+/* Estimates the `q` quantile of the samples in the previous and the current interval together.
+ * Returns NAN if there are no samples. */
 static double metrics_quantile(struct metrics_entry *entry, double q)
 {
     uint64_t total = 0, seen = 0;

@@ -55,8 +55,8 @@ void metrics_free(struct metrics *metrics);
 
 /* Adds a metric at run time, for example one per HTTP endpoint. `name` and `label` have the same
  * form as in metrics_table.h and are copied. `help` must outlive the registry. Returns the metric's
- * number. Returns -1, which the recording functions ignore, if the registry is full, the name is
- * too long or memory runs out. */
+ * number. Returns -1 if the registry is full, the name is too long or memory runs out. The
+ * recording functions ignore metric -1. */
 int metrics_add(struct metrics *metrics, enum metric_kind kind, const char *name, const char *label,
                 const char *help);
 
@@ -75,8 +75,9 @@ void metrics_sample(struct metrics *metrics, int metric, double value);
 void metrics_samples(struct metrics *metrics, int metric, double value, uint64_t count);
 /* Records a duration given in nanoseconds. It is stored in milliseconds, like Consul's timers. */
 void metrics_time_ns(struct metrics *metrics, int metric, uint64_t ns);
-/* Updates a counter from a running total that another module maintains, by adding the increase
- * since the last call. Unlike the other recording functions, it must run on the event loop. */
+/* Updates a counter from a running total that another module maintains. The counter grows by the
+ * increase of `total` since the last call. Unlike the other recording functions, this one must run
+ * on the event loop. */
 void metrics_count_total(struct metrics *metrics, int metric, uint64_t total);
 
 /* --- Intervals and output (event loop only). A failed allocation sets `out->failed`. --- */

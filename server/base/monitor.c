@@ -19,8 +19,8 @@ struct monitor {
     uint64_t dropped;
 };
 
-/* Encodes an event. The module and the text include their NULs, so that the decoder can use them in
- * place. */
+/* Encodes an event. The module name and the text are stored with their terminating NULs, so that
+ * the decoder can use them without copying. */
 static void monitor_put_event(struct buffer *out, const struct log_event *event)
 {
     buffer_put_u8(out, (uint8_t)event->level);

@@ -29,8 +29,8 @@ void pack_raw(msgpack_packer *packer, struct slice bytes)
     msgpack_pack_v4raw_body(packer, bytes.data, bytes.size);
 }
 
-/* For each first byte from 0xc0 to 0xdf, the kind of value and the size of the number or length
- * that follows. */
+/* A table indexed by the first byte of a value, from 0xc0 to 0xdf. Each entry gives the kind of
+ * value, and the size in bytes of the number or length that follows the first byte. */
 static const struct {
     uint8_t kind;
     uint8_t number_bytes;

@@ -2,9 +2,9 @@
 #define SERVER_BASE_PACK_H
 
 /* MessagePack as Consul uses it. Writing uses the msgpack library with the old raw string format.
- * Reading does not use the library, because it allocates memory for as many elements as an array
- * header announces, so five untrusted bytes could cost gigabytes. The reader here takes one value
- * at a time and allocates nothing. */
+ * Reading does not use the library, because the library allocates memory for as many elements as an
+ * array header announces. Five untrusted bytes could thus cost gigabytes. The reader here takes one
+ * value at a time and allocates nothing. */
 
 #include <msgpack.h>
 #include <stdbool.h>
@@ -59,8 +59,8 @@ struct slice pack_read_encoded(struct reader *reader);
 /* --- Lookup by name. `path` is a dotted list of keys in nested maps, such as "DirEnt.Key". An
  * empty path selects the value itself. --- */
 
-/* Returns the encoded value at `path`, borrowed from `value`. Returns an encoded nil if it is
- * missing. */
+/* Returns the encoded value at `path`, borrowed from `value`. Returns an encoded nil if there is
+ * nothing at `path`. */
 struct slice pack_find(struct slice value, const char *path);
 /* Returns the string at `path`, borrowed from `value`. The result is empty if the value is missing
  * or has another kind. */

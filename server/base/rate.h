@@ -23,7 +23,8 @@ struct rate_bucket {
  * that the event exceeds the rate. Always succeeds if `rate->limited` is false. */
 bool rate_take(struct rate_bucket *bucket, const struct rate *rate, uint64_t now_ns);
 
-/* Returns a token to the bucket, for an event that did not happen after all. */
+/* Puts a token back into the bucket. Call it if the event for which the token was taken did not
+ * happen. */
 static inline void rate_refund(struct rate_bucket *bucket)
 {
     bucket->tokens += 1; /* The next rate_take caps the tokens at `burst`. */

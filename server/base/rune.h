@@ -1,7 +1,7 @@
 #ifndef SERVER_BASE_RUNE_H
 #define SERVER_BASE_RUNE_H
 
-/* Decodes and encodes single UTF-8 characters. Like Go's decoder, it rejects overlong forms,
+/* Decodes and encodes single UTF-8 characters. As in Go, decoding rejects overlong forms,
  * surrogates and values above U+10FFFF. The functions are inline because they run for every byte of
  * a request. */
 

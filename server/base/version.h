@@ -8,7 +8,7 @@
 /* Increment this when a release writes data that earlier releases cannot read. */
 #define PROCONSUL_FORMAT 3
 /* The Consul version that Proconsul emulates and reports. Clients choose their behaviour based on
- * it. */
+ * this version. */
 #define PROCONSUL_CONSUL_VERSION "1.8.7"
 
 #endif

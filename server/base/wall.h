@@ -18,9 +18,9 @@ uint64_t wall_now_ms(void);
 uint64_t monotonic_now_ms(void);
 /* Formats `ms` in UTC, as in "2026-01-31T12:00:00.123Z". Returns `out`. */
 const char *wall_format(uint64_t ms, char out[WALL_TEXT_BYTES]);
-/* Parses an RFC 3339 timestamp with any UTC offset and an optional fraction. Go's zero time gives
- * 0, and any other time up to the epoch gives 1. Returns false if the text is not a valid
- * timestamp. */
+/* Parses an RFC 3339 timestamp with any UTC offset and an optional fraction of a second. Go's zero
+ * time (year 1) is stored as 0. Any other time at or before the Unix epoch is stored as 1. Returns
+ * false if the text is not a valid timestamp. */
 bool wall_parse(struct slice text, uint64_t *ms);
 
 #endif

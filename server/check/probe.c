@@ -224,8 +224,8 @@ static void probe_on_end(void *context, const char *problem)
 {
     struct probe *probe = probe_of(context);
 
-    /* A body without a declared length ends when the connection closes. The status also counts if
-     * the body was cut short. */
+    /* A body without a declared length ends when the connection closes. Even if the body was cut
+     * short, the HTTP status decides the result. */
     if (probe->http && answer_has_status(&probe->answer)) {
         probe_answered(probe);
     } else {
@@ -340,8 +340,8 @@ static void probe_timed_out(struct probe *probe)
         probe_fail(probe, text.failed ? "i/o timeout" : text.data);
         buffer_deinit(&text);
     } else {
-        /* A timeout is critical even after a 200 status, because the service is hanging. Consul
-         * considers only the status. */
+        /* A timeout makes the check critical even if status 200 has arrived, because the service is
+         * hanging. Consul would consider only the HTTP status. */
         probe_fail(probe, answer_has_status(&probe->answer)
                               ? "context deadline exceeded (Client.Timeout or context cancellation "
                                 "while reading body)"
@@ -396,8 +396,8 @@ struct probe *probe_start(uv_loop_t *loop, const struct probe_spec *spec, probe_
     probe->redirects = spec->disable_redirects ? PROBE_REDIRECTS_MAX : 0;
     probe->tls_context = spec->tls;
     probe->target.tls_skip_verify = spec->tls_skip_verify;
-    /* A name that is too long for any certificate becomes "", so the certificate must then match
-     * the URL's host. */
+    /* A server name that is too long for any certificate is replaced with "". The certificate must
+     * then match the URL's host. */
     (void)slice_copy_text(spec->tls_server_name, probe->target.tls_server_name,
                           sizeof(probe->target.tls_server_name));
     buffer_append_slice(&probe->url, probe->http ? spec->http : spec->tcp);

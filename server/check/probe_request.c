@@ -28,8 +28,8 @@ static bool probe_value_is_valid(struct slice text)
     return true;
 }
 
-/* Returns whether a header must not follow a redirect to another host. The list is Go's, plus the
- * headers for proxy credentials and Consul tokens. */
+/* Returns whether a header must be dropped when a redirect leads to another host. These are the
+ * headers that Go drops, plus those for proxy credentials and Consul tokens. */
 static bool probe_header_is_secret(struct slice name)
 {
     static const char *const secrets[] = {"Authorization",    "Cookie",

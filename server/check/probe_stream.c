@@ -30,7 +30,7 @@ struct probe_stream {
     struct sockaddr_storage addresses[PROBE_ADDRESSES_MAX];
     size_t address_count;
     size_t address_next;
-    /* Go's error message for the first address, or "" if none has failed. */
+    /* Go's error message for the first address that failed, or "" if none has failed. */
     struct errmsg first_error;
     char read_buffer[PROBE_READ_BYTES];
 };
@@ -295,7 +295,7 @@ int probe_stream_open(uv_loop_t *loop, const struct probe_stream_target *target,
     stream->events = events;
     stream->context = context;
     stream->lookup.data = stream;
-    /* Numeric addresses take the same path, because getaddrinfo() converts them without a DNS
+    /* Numeric addresses need no special case, because getaddrinfo() converts them without a DNS
      * query. */
     const int rc = uv_getaddrinfo(loop, &stream->lookup, probe_stream_on_lookup,
                                   stream->target.host, stream->target.port, &hints);

@@ -1,9 +1,9 @@
 #ifndef SERVER_CHECK_PROBE_STREAM_H
 #define SERVER_CHECK_PROBE_STREAM_H
 
-/* The TCP or TLS connection of a health check. It resolves the host name, connects to the first
- * address that accepts, sends the request and passes on the received bytes. The caller is
- * responsible for the timeout. */
+/* The TCP or TLS connection of a health check. A stream resolves the host name and tries each
+ * address until one accepts the connection. It then sends the request and passes on the received
+ * bytes. The caller is responsible for the timeout. */
 
 #include <stdbool.h>
 #include <uv.h>

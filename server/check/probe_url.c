@@ -36,8 +36,8 @@ static bool probe_url_has_control(struct slice text)
     return false;
 }
 
-/* Returns the length of the authority at the start of `text`. It ends at the path, query or
- * fragment. */
+/* Returns the length of the URL authority ("user@host:port") at the start of `text`. The authority
+ * ends where the path, query or fragment begins. */
 static size_t probe_authority_size(struct slice text)
 {
     size_t size = 0;
@@ -194,8 +194,9 @@ bool probe_url_is_below(const struct probe_url *url, const struct probe_url *bas
            slice_equal_nocase(slice_from(host.data + more, base->host.size), base->host);
 }
 
-/* Returns the part of the base path to which a relative location is appended. That is the whole
- * path if the location is only a query, and otherwise the path up to its last slash. */
+/* Returns the prefix of the base URL's path to which a relative `location` is appended. If
+ * `location` is only a query, the prefix is the whole path. Otherwise the prefix ends at the path's
+ * last slash. */
 static struct slice probe_url_folder(const struct probe_url *base, struct slice location)
 {
     const char *query = memchr(base->path.data, '?', base->path.size);

@@ -112,8 +112,9 @@ static void script_end(struct script *script)
     script_free_when_idle(script);
 }
 
-/* Kills the process and its group. While the worker thread is starting the process, the pid is not
- * available here, so script_on_spawned() kills the process instead. */
+/* Kills the process and its group. Does nothing while the worker thread is still starting the
+ * process, because the pid is not available yet. In that case script_on_spawned() kills the process
+ * later. */
 static void script_kill(const struct script *script)
 {
     if (!script->working && script->pid > 0 && !script->gone) {
@@ -240,10 +241,10 @@ static void script_on_timer(uv_timer_t *timer)
 
 /* --- starting the process --- */
 
-/* Lowers the program's open file limit to the value that the agent was started with. The agent
- * raises its own limit, to a billion on some systems, and a program that closes every possible
- * descriptor at startup would then take minutes. posix_spawn() cannot set limits, so the program
- * briefly runs with the high one. */
+/* Lowers the script's open file limit to the value that the agent was started with. The agent
+ * raises its own limit, on some systems to a billion. A script that inherited this limit and closed
+ * every possible descriptor at startup would take minutes to do so. posix_spawn() cannot set
+ * limits, so the script briefly runs with the high limit. */
 static void script_limit_files(const struct script *script)
 {
     struct rlimit limit;
@@ -368,7 +369,8 @@ static void script_on_spawned(uv_work_t *work, int status)
         script_end(script);
         return;
     }
-    /* If this fails, the output that fits into the pipe is still read when the process exits. */
+    /* If polling cannot be started, the pipe is still read once when the process exits. That yields
+     * as much output as the pipe can hold. */
     (void)script_watch(script, &script->output, script->pipe_fd, script_on_output);
 }
 

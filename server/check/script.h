@@ -23,8 +23,8 @@ struct script_spec {
     const json_t *args; /* JSON array of strings: the program and its arguments */
     uint64_t timeout_ms;
     uint64_t output_bytes_max; /* from 1 to SCRIPT_OUTPUT_BYTES_MAX */
-    /* Open file limit for the program. If it is 0 or higher than this process's limit, the program
-     * inherits that limit. */
+    /* Open file limit for the program. If the value is 0 or exceeds the agent's own limit, the
+     * program inherits the agent's limit. */
     uint64_t open_files;
 };
 

@@ -70,8 +70,8 @@ const char *cli_kind_value(enum cli_kind kind)
     return "";
 }
 
-/* Looks up an option by name among the command's own options and, unless the command is local,
- * cli_client_options. Returns NULL if there is no such option. */
+/* Looks up an option by name. Searches the command's own options, and also cli_client_options if
+ * the command contacts an agent. Returns NULL if there is no such option. */
 static const struct cli_option *option_find(const struct cli_command *command, const char *name,
                                             size_t size)
 {
@@ -388,8 +388,8 @@ static bool asks_for_help(const struct cli_command *command, int argc, char **ar
 {
     static const char *const help[] = {"-h", "-help", "--help", "--h", NULL};
 
-    /* If the command accepts arbitrary arguments, stop at the first positional one. A later -h may
-     * belong to a child command. */
+    /* If the command accepts arbitrary arguments, stop looking for -h at the first positional
+     * argument. A later -h may belong to a child command. */
     for (int i = 0; i < argc && strcmp(argv[i], "--") != 0; i++) {
         if (is_one_of(argv[i], help)) {
             return true;

@@ -12,7 +12,7 @@
 #include "kv/util/errmsg.h"
 
 enum {
-    CLI_GIVEN_MAX = 128,    /* options in one invocation of a command */
+    CLI_GIVEN_MAX = 128,    /* maximum number of options in one invocation of a command */
     CLI_STATUS_HELP = 127,  /* exit status for a missing or unknown command, as in Consul */
     CLI_ARGUMENTS_ANY = -1, /* value of `arguments_max` that accepts any number of arguments */
 };
@@ -74,16 +74,16 @@ struct cli_call {
     char name[64]; /* full command name, such as "kv get" */
     int argc;      /* number of positional arguments after the options */
     char **argv;
-    /* The target is the agent that started this process. Its certificate is not verified, and
-     * CONSUL_HTTP_SSL is ignored. */
+    /* The command talks to the agent that started this process. The agent's certificate is not
+     * verified, and CONSUL_HTTP_SSL is ignored. */
     bool own_agent;
     size_t given_count;
     struct cli_given given[CLI_GIVEN_MAX];
 };
 
-/* In process 1 of a PID namespace, forks and returns only in the child. The parent forwards
- * signals, reaps orphans and exits with the child's status. In any other process, does nothing.
- * Call it before there are threads. */
+/* Acts as an init process if this is process 1 of a PID namespace, and otherwise does nothing. As
+ * init, the function forks and returns only in the child. The parent forwards signals, reaps
+ * orphans and exits with the child's status. Call this function before any thread starts. */
 void cli_fork_if_init(void);
 
 /* Runs the command that `argv` specifies and returns the exit status. `argv[0]` is the program
@@ -165,8 +165,8 @@ int cli_catalog_services(const struct cli_call *call);
 /* `completion`: prints a completion script for bash, zsh or fish. Returns 1 for any other shell. */
 int cli_completion(const struct cli_call *call);
 /* `debug`: saves an agent's state, metrics and log to an archive or directory. Returns 1 if the
- * agent is unreachable at the start or the output cannot be created. A failed capture is only
- * reported. */
+ * agent is unreachable at the start or the output cannot be created. If a single item cannot be
+ * captured, the command prints an error and continues. */
 int cli_debug(const struct cli_call *call);
 /* `event`: fires a user event and prints its ID. Returns 1 if an argument is invalid or a request
  * fails. */
@@ -217,8 +217,9 @@ int cli_login(const struct cli_call *call);
 int cli_maint(const struct cli_call *call);
 /* `manual`: prints the manual page in troff format. Always returns 0. */
 int cli_manual(const struct cli_call *call);
-/* `migrate`: copies the state from Consul and, with -switch, takes over its agents. Returns 1 if a
- * check, the copy or the switch fails. A rehearsal that only lists remaining steps returns 0. */
+/* `migrate`: copies the state from Consul and, with -switch, takes over Consul's agents. Returns 1
+ * if a check, the copy or the switch fails. A trial run that only lists the remaining steps returns
+ * 0. */
 int cli_migrate(const struct cli_call *call);
 /* `members`: prints the gossip members. Returns 1 if the request fails, and 2 if no member
  * matches. */

@@ -172,8 +172,8 @@ static int acl_show(const struct cli_call *call, const char *method, const char 
 
 /* --- resolving -id and -name --- */
 
-/* Finds the ID of the record whose ID starts with `prefix` or, if `prefix` is NULL, whose name is
- * `name`. Prints an error and returns false unless exactly one record matches. */
+/* Finds a token, policy or role and stores its ID in `id`. Searches by ID prefix or, if `prefix` is
+ * NULL, by `name`. Unless exactly one record matches, prints an error and returns false. */
 static bool find_id(const struct cli_call *call, const struct acl_noun *noun, const char *prefix,
                     const char *name, char id[ACL_ID_BYTES])
 {
@@ -448,7 +448,7 @@ static int acl_set_agent_token(const struct cli_call *call)
     }
     int status = cli_read_data(call->argv[1], &secret) ? 0 : 1;
 
-    /* Other users can read the process's arguments. */
+    /* Overwrite the secret, because other users can read this process's arguments. */
     memset(call->argv[1], 'x', strlen(call->argv[1]));
     secret.size -= secret.size > 0 && secret.data[secret.size - 1] == '\n';
     json_open(&body, '{');

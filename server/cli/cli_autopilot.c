@@ -113,7 +113,7 @@ static int autopilot_change(json_t *root, const struct cli_call *call, struct er
 }
 
 /* Writes the modified configuration with check-and-set. Sets `*stored` to false if another client
- * has changed it since it was fetched. */
+ * has changed the configuration since this command read it. */
 static int autopilot_store(json_t *root, const struct cli_call *call, bool *stored,
                            struct errmsg *err)
 {

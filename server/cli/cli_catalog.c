@@ -33,8 +33,8 @@ static void catalog_put_query(struct buffer *path, const struct cli_call *call)
     }
 }
 
-/* Fetches `path`, frees that buffer, and returns the JSON response, which the caller owns. On
- * failure, prints an error that starts with `what` and returns NULL. */
+/* Sends a GET request for `path` and frees the `path` buffer. Returns the JSON response, which the
+ * caller owns. On failure, prints an error that starts with `what` and returns NULL. */
 static json_t *catalog_fetch(const struct cli_call *call, struct buffer *path, const char *what)
 {
     struct errmsg err = {""};

@@ -14,8 +14,8 @@
 
 #include "kv/util/buffer.h"
 
-/* Runs in the child and arranges for it to receive signal `number` when the parent dies. Exits if
- * the parent has already died. */
+/* Runs in the child process and arranges for the child to receive signal `number` when the parent
+ * dies. Exits if the parent has already died. */
 static void child_follow(pid_t parent, int number)
 {
     (void)prctl(PR_SET_PDEATHSIG, number); /* fails only for an invalid signal */

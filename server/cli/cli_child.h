@@ -17,13 +17,13 @@ struct cli_child {
     const char *variable; /* value of that environment variable */
 };
 
-/* Starts the child, which receives SIGTERM if this process dies first. Returns the process ID,
- * which the caller must wait for, or -1 with errno set. If the program cannot be executed, the
- * child exits with status 127. */
+/* Starts the child. The child receives SIGTERM if this process dies first. Returns the child's
+ * process ID, or -1 with errno set. The caller must wait for the child. If the program cannot be
+ * executed, the child exits with status 127. */
 pid_t cli_child_start(const struct cli_child *child);
-/* Forks a process that calls `run(context)` and exits. The process ignores SIGINT and receives
- * SIGKILL if this process dies first. Returns the process ID, which the caller must wait for, or -1
- * with errno set. */
+/* Forks a child that calls `run(context)` and exits. The child ignores SIGINT, and receives SIGKILL
+ * if this process dies first. Returns the child's process ID, or -1 with errno set. The caller must
+ * wait for the child. */
 pid_t cli_child_fork(void (*run)(void *context), void *context);
 /* Writes a description of a waitpid() status to `out` in Go's wording, such as "exit status 3" or
  * "signal: terminated". Writes an empty string if the child succeeded. */

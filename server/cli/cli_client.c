@@ -37,8 +37,8 @@ const struct cli_option cli_client_options[] = {
 
 /* --- connection settings --- */
 
-/* Returns the flag's value or, failing that, the environment variable's. Returns NULL if both are
- * unset or empty. */
+/* Returns the value of the command-line flag or, if the flag is not given, of the environment
+ * variable. Returns NULL if both are unset or empty. */
 static const char *client_setting(const struct cli_call *call, const char *flag,
                                   const char *variable)
 {
@@ -82,7 +82,8 @@ static int client_split(const char *address, const char *default_port, struct cl
     struct slice host, port;
 
     if (!address_split(slice_from_text(address), &host, &port)) {
-        /* An IPv6 address without brackets ends with its port. The lookup rejects other texts. */
+        /* Treat the text after the last colon, if any, as the port. This handles an IPv6 address
+         * without brackets. A malformed host fails later, in the name lookup. */
         const char *colon = strrchr(address, ':');
 
         host = slice_from(address, colon != NULL ? (size_t)(colon - address) : strlen(address));
@@ -308,9 +309,9 @@ int cli_ask(const struct cli_call *call, const char *method, const char *path, s
     return cli_send(call, &request, out, err);
 }
 
-/* Copies the response and turns every Flags number into a string, because flags can exceed
- * jansson's signed 64-bit integers. Searching for `"Flags":` is safe, because quotes inside JSON
- * strings are escaped. */
+/* Copies the JSON response and puts quotes around the number in every "Flags" member, because KV
+ * flags can exceed jansson's signed 64-bit integers. A plain text search for `"Flags":` is safe,
+ * because quotes inside JSON strings are escaped. */
 static void client_quote_flags(const struct buffer *answer, struct buffer *out)
 {
     static const char mark[] = "\"Flags\":";

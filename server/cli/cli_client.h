@@ -13,12 +13,12 @@
 #include "server/cli/cli.h"
 
 enum {
-    /* size of a response that a command reads into memory */
+    /* maximum size of a response that a command reads into memory */
     CLI_ANSWER_BYTES_MAX = 256 * 1024 * 1024,
-    /* size of a command's ACL token, including the terminating NUL */
+    /* maximum size of a command's ACL token, including the terminating NUL */
     CLI_TOKEN_BYTES_MAX = 4096,
     CLI_TIMEOUT_S = 120, /* default time without progress after which a request fails */
-    CLI_COLUMNS_MAX = 8, /* columns in a table that a command prints */
+    CLI_COLUMNS_MAX = 8, /* maximum number of columns in a table that a command prints */
 };
 
 /* The connection options, which every command that contacts an agent accepts. */
@@ -29,7 +29,8 @@ bool cli_is_bool(const char *text);
 
 struct cli_request {
     const char *method;
-    /* starts with a slash and may include a query; ?dc and ?stale are added from the options */
+    /* The request path. It starts with a slash and may include a query. ?dc and ?stale are added
+     * according to the command's options. */
     const char *path;
     struct slice body; /* may be empty */
     int body_fd;       /* file to send as the body instead of `body`, or -1 */
@@ -47,11 +48,9 @@ struct cli_answer {
 
 /* Sends a GET request, which may be a blocking query, and parses the JSON response. `silence_s` is
  * the inactivity timeout in seconds (0 means CLI_TIMEOUT_S). Stores the status and index in
- * `answer`, whose body is left empty.
- *
- * Returns a value to release with json_decref(), or NULL with a message in `err`. A 404 response
- * yields an empty array. Flags members are converted to strings, because they can exceed jansson's
- * integer range. */
+ * `answer`, but leaves answer->body empty. Returns a value to release with json_decref(), or NULL
+ * with a message in `err`. A 404 response yields an empty array. The "Flags" of KV entries are
+ * converted to strings, because they can exceed jansson's integer range. */
 json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned silence_s,
                        struct cli_answer *answer, struct errmsg *err);
 
@@ -59,11 +58,10 @@ json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned s
  * connecting. Returns false with a message in `err` if they are invalid. */
 bool cli_client_check(const struct cli_call *call, struct errmsg *err);
 
-/* Sends one request to the agent that the options or the environment specify, and reads the
- * response into `out`. The caller must free `out->body`, even after a failure.
- *
- * Returns 0 if the status is 200. Otherwise returns -1 with a message in `err` that matches
- * Consul's client, such as "Unexpected response code: 500 (...)". */
+/* Sends one request to the agent and reads the response into `out`. The agent's address comes from
+ * the options or the environment. The caller must free `out->body`, even after a failure. Returns 0
+ * if the status is 200. Otherwise returns -1 and fills `err` with the message that Consul's client
+ * would give, such as "Unexpected response code: 500 (...)". */
 int cli_send(const struct cli_call *call, const struct cli_request *request, struct cli_answer *out,
              struct errmsg *err);
 /* Like cli_send(), for a request and a response whose bodies are both held in memory. */
@@ -73,8 +71,9 @@ int cli_ask(const struct cli_call *call, const char *method, const char *path, s
  * NULL with a message in `err`. */
 json_t *cli_fetch(const struct cli_call *call, const char *path, struct errmsg *err);
 
-/* Appends the data that an argument specifies to `out`. The argument is "@FILE" for a file, "-" for
- * standard input, or else the data itself. Prints an error and returns false if reading fails. */
+/* Reads the data that a command-line argument refers to, and appends it to `out`. "@FILE" reads a
+ * file, and "-" reads standard input. Any other argument is the data itself. Prints an error and
+ * returns false if reading fails. */
 bool cli_read_data(const char *argument, struct buffer *out);
 
 /* Appends `text`, percent-encoded for use as a query value or a path segment. Sets `out->failed` if

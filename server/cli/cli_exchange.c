@@ -257,7 +257,8 @@ static int exchange_write_file(struct exchange *exchange, int fd)
             return errmsg_set_errno(exchange->err, -1, "read");
         }
         cli_progress((exchange->file_bytes += (uint64_t)count) / 1024, exchange->request->progress);
-        /* Save this byte, because snprintf overwrites it with a NUL. */
+        /* Save the first data byte, because snprintf overwrites it with the NUL that ends the chunk
+         * header. */
         const char first = piece[0];
 
         (void)snprintf(exchange->chunk, EXCHANGE_CHUNK_HEAD_BYTES + 1, "%08x\r\n", (unsigned)count);

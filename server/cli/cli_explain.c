@@ -1,5 +1,5 @@
-/* The `explain` command. It prints the explanation that a server derives from the journal (see
- * server/explain/explain.h). */
+/* The `explain` command. It prints the history of a key, node or service. A server derives this
+ * history from its journal of cluster events (see server/explain/explain.h). */
 
 #include <stdio.h>
 #include <string.h>

@@ -1,8 +1,9 @@
-/* The duties of process 1, for running in a container without an init program.
+/* Performs the duties of process 1 when Proconsul runs in a container without an init program.
  *
- * Process 1 inherits every orphan, and the kernel discards the signals for which it has no handler.
- * The agent cannot reap orphans itself, because waiting for any child would take the exit status of
- * a script check or a watch away from the code that waits for it. */
+ * Process 1 inherits every orphaned process and must reap it. In addition, the kernel discards any
+ * signal for which process 1 has no handler. The agent cannot reap orphans itself: a wait for any
+ * child could collect the exit status of a script check or a watch, which other code is waiting
+ * for. */
 
 #include <errno.h>
 #include <signal.h>
@@ -15,11 +16,14 @@
 
 #include "server/cli/cli.h"
 
-enum { INIT_STATUS_SIGNALED = 128 }; /* plus the signal's number, as in a shell */
+/* The exit status for a child killed by a signal is this value plus the signal number, as in a
+ * shell. */
+enum { INIT_STATUS_SIGNALED = 128 };
 
 static _Noreturn void init_supervise(pid_t child, const sigset_t *signals)
 {
-    (void)prctl(PR_SET_DUMPABLE, 0); /* This process has a copy of the secret arguments. */
+    /* This process also holds the command-line arguments, which may contain secrets. */
+    (void)prctl(PR_SET_DUMPABLE, 0);
     for (;;) {
         siginfo_t info;
         int status;
@@ -33,7 +37,8 @@ static _Noreturn void init_supervise(pid_t child, const sigset_t *signals)
                 }
             }
         } else if (number > 0 && !(number == SIGINT && info.si_code == SI_KERNEL)) {
-            /* A terminal sends Ctrl-C to the child too, and a second one would abort its stop. */
+            /* Do not forward a Ctrl-C from the terminal. The child has received it too, and a
+             * second signal would abort the child's graceful shutdown. */
             (void)kill(child, number);
         }
     }
@@ -70,6 +75,6 @@ void cli_fork_if_init(void)
         char text[32];
 
         (void)snprintf(text, sizeof(text), "%ld", (long)getpid());
-        (void)setenv("LISTEN_PID", text, 1); /* Without memory, the start fails anyway. */
+        (void)setenv("LISTEN_PID", text, 1); /* If memory runs out here, startup fails anyway. */
     }
 }

@@ -83,8 +83,9 @@ static void sums_deinit(struct inspect_sums *sums)
     buffer_deinit(&sums->list);
 }
 
-/* Adds to the last total if it has this name, and otherwise starts a new total. sums_finish()
- * merges duplicate names later. Returns false if out of memory. */
+/* Adds `bytes` and `count` to the last total in the list if that total has this name. Otherwise
+ * appends a new total. sums_finish() merges duplicate names later. Returns false if out of
+ * memory. */
 static bool sums_add(struct inspect_sums *sums, struct slice name, uint64_t bytes, uint64_t count)
 {
     struct inspect_sum *last = sums_count(sums) > 0 ? sums_at(sums, sums_count(sums) - 1) : NULL;

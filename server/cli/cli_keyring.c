@@ -11,7 +11,7 @@
 
 enum {
     KEYGEN_BYTES = 32,
-    KEYRING_RELAY_FACTOR_MAX = 5 /* value of `keyring -relay-factor`, as in Consul */
+    KEYRING_RELAY_FACTOR_MAX = 5 /* maximum value of `keyring -relay-factor`, as in Consul */
 };
 
 int cli_keygen(const struct cli_call *call)
@@ -21,7 +21,7 @@ int cli_keygen(const struct cli_call *call)
 
     (void)call;
     random_bytes(key, sizeof(key));
-    /* This adds quotes, which are not printed. */
+    /* json_put_base64() surrounds the key with quotes, which are left out when it is printed. */
     json_put_base64(&text, slice_from(key, sizeof(key)));
     if (!text.failed) {
         (void)printf("%.*s\n", (int)text.size - 2, text.data + 1);

@@ -11,7 +11,8 @@
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
 
-enum { KV_DATA_BYTES_MAX = 256 * 1024 * 1024 }; /* data that a command reads from a file or stdin */
+/* maximum size of the data that a command reads from a file or stdin */
+enum { KV_DATA_BYTES_MAX = 256 * 1024 * 1024 };
 
 /* --- shared helpers --- */
 
@@ -71,9 +72,9 @@ bool cli_read_data(const char *argument, struct buffer *out)
 
 /* --- reading --- */
 
-/* Fetches `path`, frees that buffer, and returns a new array of entries or keys, which may be
- * empty. On failure, prints an error and returns NULL. Like Consul's client, it reports an HTTP
- * error by its status code only. */
+/* Sends a GET request for `path` and frees the `path` buffer. Returns a new array of entries or
+ * keys, which may be empty. On failure, prints an error and returns NULL. As in Consul's client,
+ * the message for an HTTP error contains only the status code. */
 static json_t *kv_list(const struct cli_call *call, struct buffer *path)
 {
     struct cli_answer answer = {0};

@@ -1,8 +1,8 @@
 /* The `lock` command. It runs a program while holding a lock or a slot of a semaphore. It uses the
  * same keys, flags and values as Consul's CLI, so the two can compete for the same lock.
  *
- * Two helper processes renew the session and monitor the lock. Both die with this process, so if
- * the command is killed, its session expires and the lock is released. */
+ * One helper process renews the session, and another monitors the lock. Both helpers die with this
+ * process. If the command is killed, its session therefore expires and the lock is released. */
 
 #include <errno.h>
 #include <inttypes.h>
@@ -24,8 +24,9 @@
 enum {
     LOCK_TTL_S = 15,
     LOCK_RENEW_S = 7,
-    LOCK_WAIT_MS = 15000, /* blocking query time while the lock is held */
-    /* blocking query time while acquiring; short, because signals are checked between queries */
+    LOCK_WAIT_MS = 15000, /* wait time of a blocking query while the lock is held */
+    /* Wait time of a blocking query while the lock is being acquired. It is short, because signals
+     * are checked only between queries. */
     LOCK_WAIT_TAKE_MS = 3000,
     /* request timeout; must exceed the wait time plus the server's 1/16 jitter */
     LOCK_SILENCE_S = 30,
@@ -252,8 +253,9 @@ static void lock_free(const struct lock *lock)
  * The value of the .lock key lists the sessions that hold a slot. Each contender also locks a key
  * that is named after its session, which shows that the session is alive. */
 
-/* Returns a new JSON object of the holders listed in `entry` whose sessions still hold a contender
- * key. Returns NULL and sets `err` if the contenders cannot be listed. */
+/* Returns a new JSON object with the semaphore's live holders. A holder that `entry` lists is live
+ * if its session still locks its contender key. Returns NULL and sets `err` if the contender keys
+ * cannot be listed. */
 static json_t *semaphore_holders(const struct lock *lock, const json_t *entry, struct errmsg *err)
 {
     const char *value = lock_text(entry, "Value");

@@ -7,7 +7,7 @@
 #include "server/cli/cli.h"
 #include "server/cli/cli_client.h"
 
-enum { MANUAL_DEPTH_MAX = 4 }; /* nesting depth of subcommands */
+enum { MANUAL_DEPTH_MAX = 4 }; /* maximum nesting depth of subcommands */
 
 /* An iterator that visits every command, each parent before its subcommands. */
 struct manual_walk {
@@ -45,8 +45,8 @@ static const struct cli_command *manual_next(struct manual_walk *walk)
 
 /* --- manual page --- */
 
-/* Prints a line of text escaped for troff. A leading dot or apostrophe would start a request, and
- * an unescaped dash would be typeset as a hyphen. */
+/* Prints a line of text escaped for troff. Without escaping, troff would treat a leading dot or
+ * apostrophe as a command, and would typeset a dash as a hyphen. */
 static void manual_text(const char *text)
 {
     (void)printf(text[0] == '.' || text[0] == '\'' ? "\\&" : "");

@@ -1,11 +1,11 @@
 /* The `migrate` command. It replaces Consul servers with Proconsul servers while the Consul agents
  * keep running (docs/how-to/migration.md).
  *
- * The Proconsul servers join Consul's gossip pool, but reject requests from its agents as long as
- * any Consul server is a member. To switch, the command asks the last Consul server to leave. That
- * server then rejects writes but serves snapshots for five more seconds, and agents retry their
- * requests for seven seconds. Within that window, the command copies and compares the state and
- * prunes the Consul servers from the pool. */
+ * The Proconsul servers join Consul's gossip pool, but reject requests from Consul agents as long
+ * as any Consul server is a member. To switch over, the command asks the last Consul server to
+ * leave. That server then rejects writes but serves snapshots for five more seconds. Agents retry
+ * their requests for seven seconds. Within that window, the command copies the state, compares the
+ * copy with the original, and removes the Consul servers from the gossip pool. */
 
 #include <inttypes.h>
 #include <signal.h>
@@ -23,7 +23,8 @@ enum {
     MIGRATE_LEAVE_MS = 60 * 1000, /* time to wait for the Consul server to stop accepting writes */
     MIGRATE_POLL_US = 50 * 1000,
     MIGRATE_DIFFERENCES_SHOWN = 10,
-    /* maximum number of final copies; log entries after that are the leader's internal writes */
+    /* Maximum number of attempts at the final copy of the state. Any log entries that appear even
+     * later are the Consul leader's own internal writes. */
     MIGRATE_COPIES = 3,
     SERF_ALIVE = 1,
     SERF_LEFT = 3,
@@ -215,8 +216,8 @@ static bool copy(struct migration *migration)
     return ok;
 }
 
-/* Serializes the fields that must be equal on both sides into a string, for use as a lookup key.
- * The caller frees the string. */
+/* Serializes the fields of a record that must be equal in Consul and Proconsul. The resulting
+ * string serves as a lookup key, and the caller frees it. */
 static char *essence(const json_t *record)
 {
     static const char *const members[] = {"Key",
@@ -399,9 +400,9 @@ static bool freeze(struct migration *migration)
     return migration->frozen;
 }
 
-/* Makes the final copy. A write that Consul accepted at the last moment may commit after the first
- * copy, so the copy is repeated until it includes Consul's last log index, at most MIGRATE_COPIES
- * times. */
+/* Makes the final copy of Consul's state. A write that Consul accepted at the last moment may
+ * commit after the copy was taken. The copy is therefore repeated until it includes Consul's last
+ * log index, but at most MIGRATE_COPIES times. */
 static bool copy_last(struct migration *migration)
 {
     bool copied = false, whole = false;
@@ -416,8 +417,8 @@ static bool copy_last(struct migration *migration)
                 strtoull(text_at(self, "Stats.raft.last_log_index"), NULL, 10) <= migration->index;
         json_decref(self);
     }
-    /* The comparison may be impossible. At this point, a Consul server that has never been a
-     * follower rejects all stale reads except snapshots. */
+    /* Comparing the two clusters may be impossible now. A leaving Consul server that has never been
+     * a follower rejects all stale reads except snapshots. */
     if (copied && !compare(migration) && migration->differences == 0) {
         say(migration, NULL,
             "Skipped the final comparison; the copy was verified only by the snapshot's checksums: "

@@ -12,7 +12,7 @@
 #include "server/snapshot/inspect.h"
 
 enum {
-    /* length of a path that `operator log` and `operator snapshot` read */
+    /* maximum length of a path that `operator log` and `operator snapshot` read */
     OPERATOR_PATH_BYTES_MAX = 4096,
     OPERATOR_STATUS_MISUSE = 2, /* exit status for a usage error; 1 means corrupt data */
 };

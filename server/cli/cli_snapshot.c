@@ -16,10 +16,10 @@
 #include "server/snapshot/archive.h"
 #include "server/v1/consul_state.h"
 
-/* uncompressed state in a snapshot file that a command verifies or inspects */
+/* maximum uncompressed size of the state in a snapshot file that a command verifies or inspects */
 #define SNAPSHOT_STATE_BYTES_MAX ((uint64_t)64 << 30)
 
-/* length of the path that `snapshot save` writes */
+/* maximum length of the path that `snapshot save` writes */
 enum { SNAPSHOT_PATH_BYTES_MAX = 4096 };
 
 /* --- files --- */
@@ -42,8 +42,9 @@ static void say_lower(char *out, size_t size, int error)
 
 /* --- subcommands --- */
 
-/* Appends "-" and `text` if `word` appears in the comma-separated `list` and `text` is not NULL.
- * Prints an error and returns false if `text` contains a slash. */
+/* Appends one field of -append-filename to a file name. `word` is the field's name, and `text` is
+ * its value. Appends "-" and `text` only if the comma-separated `list` contains `word` and `text`
+ * is not NULL. Prints an error and returns false if the text to append contains a slash. */
 static bool name_append(struct buffer *out, const char *list, const char *word, const char *text)
 {
     const size_t size = strlen(word);

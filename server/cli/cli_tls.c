@@ -12,7 +12,7 @@
 #include "kv/util/buffer.h"
 #include "server/cli/cli.h"
 
-enum { TLS_DAYS_MAX = 36500 }; /* days of validity of a generated certificate */
+enum { TLS_DAYS_MAX = 36500 }; /* maximum validity of a generated certificate, in days */
 
 /* A certificate and its private key. Initialize it to zero. */
 struct tls_pair {
@@ -32,8 +32,8 @@ static void pair_deinit(const struct tls_pair *pair)
     EVP_PKEY_free(pair->key);
 }
 
-/* Sets the two file names of the pair. Returns the name of one that already exists, or NULL if
- * neither does. */
+/* Sets the file names of the certificate and the key. If one of the two files already exists,
+ * returns its name. Otherwise returns NULL. */
 static const char *pair_name(struct tls_pair *pair, const char *first, const char *rest)
 {
     (void)snprintf(pair->files[0], PATH_MAX, "%s-%s.pem", first, rest);
@@ -88,8 +88,9 @@ static bool pair_begin(struct tls_pair *pair, const struct tls_pair *issuer, con
     return good;
 }
 
-/* Signs the certificate and writes both files, or neither on failure. If `good` is false, an
- * earlier step has failed, and only an error is printed. Returns the exit status. */
+/* Signs the certificate, and writes the certificate file and the key file. On failure, neither file
+ * is left behind. If `good` is false, an earlier step has failed, and this function only prints an
+ * error. Returns the exit status. */
 static int pair_save(const struct tls_pair *pair, const struct tls_pair *issuer, bool good)
 {
     if (!good || X509_sign(pair->certificate, issuer->key, EVP_sha256()) == 0) {

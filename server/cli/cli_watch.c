@@ -19,8 +19,9 @@
 
 enum {
     WATCH_RETRY_S = 5, /* delay after the first failed query; doubles after each further failure */
-    WATCH_RETRY_S_MAX = 180, /* seconds between retries of a failed watch query, as in Consul */
-    WATCH_POST_S = 10,       /* default timeout of an HTTP handler */
+    /* maximum seconds between retries of a failed watch query, as in Consul */
+    WATCH_RETRY_S_MAX = 180,
+    WATCH_POST_S = 10,     /* default timeout of an HTTP handler */
     WATCH_SILENCE_S = 700, /* request timeout; exceeds the ten-minute maximum of a blocking query */
 };
 
@@ -106,8 +107,8 @@ static void watch_put_path(struct buffer *out, const json_t *plan,
 /* --- formatting the result --- */
 
 /* Appends `value` as JSON, following the template `shape`. If the template is an object, the output
- * has exactly its members in its order, and missing members take the template's values. If `shape`
- * is NULL, the value is written unchanged. */
+ * has exactly the template's members, in the template's order. A member that `value` lacks gets the
+ * template's value. If `shape` is NULL, `value` is written unchanged. */
 static void watch_put(struct buffer *out, json_t *shape, json_t *value)
 {
     json_t *from = json_is_object(shape) ? shape : value;
@@ -273,7 +274,7 @@ static int watch_post(const json_t *http, const struct buffer *result, uint64_t 
         spec.timeout_ms = (uint64_t)ns / 1000000;
     }
     if (slice_starts_with(spec.http, SLICE_LITERAL("https"))) {
-        /* If this fails, the probe reports an error. */
+        /* If this fails, the HTTP request to the handler reports an error. */
         (void)tls_context_new(&(struct tls_options){0}, &spec.tls, NULL);
     }
     uv_update_time(uv_default_loop());
@@ -306,8 +307,8 @@ static json_t *watch_fetch(const struct watch_run *run, bool once, uint64_t *ind
         (void)cli_fail("consul.watch: Watch errored: type=%s error=\"%s\" retry=%us",
                        run->type->name, err.text, wait_s);
         (void)sleep(wait_s);
-        /* A watch that an agent runs does not back off. Its handler may react to failovers, and a
-         * long delay could make it miss one. */
+        /* A watch that an agent runs does not back off. Its handler may have to react to failovers,
+         * and after a long delay it could miss one. */
         wait_s = run->steadfast                   ? wait_s
                  : 2 * wait_s < WATCH_RETRY_S_MAX ? 2 * wait_s
                                                   : WATCH_RETRY_S_MAX;

@@ -16,8 +16,8 @@
 #include "server/base/json.h"
 #include "server/config/config_internal.h"
 
-/* The arguments and merged settings behind a configuration. They are used for reloads, and some of
- * the configuration's strings point into them. */
+/* The arguments and merged settings from which a configuration was built. They are kept for
+ * reloads, and because some of the configuration's strings point into them. */
 struct config_sources {
     int argc;
     char **argv; /* owned copies */
@@ -244,7 +244,9 @@ struct config *config_examine(int argc, char **argv, bool opens_log, struct buff
                 &settings->skipped);
     config_warn("config keys without effect, docs/reference/configuration.md says why",
                 &settings->ignored);
-    if (!settings->incomplete) { /* Keys of an unread file would be reported as missing. */
+    /* Skip this if a file could not be read, because the keys in that file would be reported as
+     * missing. */
+    if (!settings->incomplete) {
         config_build(settings, flags.dev, config);
     }
     config_flags_deinit(&flags);

@@ -59,8 +59,8 @@ struct config_reloadable {
     /* How long a node must stay failed before its sessions are invalidated. The default is 0. This
      * is a Proconsul extension. */
     uint32_t session_check_grace_ms;
-    /* Whether a node that leaves also ends its sessions that have only a TTL. This is a Proconsul
-     * extension. */
+    /* If set, a node's graceful leave also ends those of its sessions that have a TTL but no health
+     * checks. This is a Proconsul extension. */
     bool leave_ends_sessions;
 };
 
@@ -126,12 +126,13 @@ struct config {
     uint32_t rpc_hold_timeout_ms; /* performance.rpc_hold_timeout; default 7 s */
     /* performance.disk_stall_timeout, a Proconsul extension; 0 disables it */
     uint32_t disk_stall_timeout_ms;
-    struct autopilot_config autopilot; /* initial values only; the cluster then stores its own */
-    uint64_t session_ttl_min_ns;       /* default 10 s */
-    uint64_t state_bytes_max; /* limits.state_max_size, a Proconsul extension; default 16 GiB */
-    char *pid_file;           /* NULL if not set */
-    char *metrics_prefix;     /* telemetry.metrics_prefix; default "consul" */
-    char **metrics_filters;   /* telemetry.prefix_filter; each entry starts with '+' or '-' */
+    /* Initial autopilot settings. After that, the settings stored in the cluster apply. */
+    struct autopilot_config autopilot;
+    uint64_t session_ttl_min_ns; /* default 10 s */
+    uint64_t state_bytes_max;    /* limits.state_max_size, a Proconsul extension; default 16 GiB */
+    char *pid_file;              /* NULL if not set */
+    char *metrics_prefix;        /* telemetry.metrics_prefix; default "consul" */
+    char **metrics_filters;      /* telemetry.prefix_filter; each entry starts with '+' or '-' */
     size_t metrics_filter_count;
     bool metrics_filter_default;   /* telemetry.filter_default; default true */
     bool metrics_disable_hostname; /* telemetry.disable_hostname */
@@ -144,15 +145,16 @@ struct config {
     bool primary_follows_lock; /* a Proconsul extension */
     char *ui_path;         /* URL path of the web UI, such as "/ui/"; NULL if the UI is disabled */
     bool http_unprintable; /* whether URL paths may contain unprintable characters */
-    /* If set, SIGTERM causes a graceful leave and exit status 0. Otherwise the status is 1, as in
-     * Consul. */
+    /* If set, SIGTERM makes the agent leave the cluster gracefully and exit with status 0.
+     * Otherwise the agent exits with status 1, as in Consul. */
     bool leave_on_terminate;
-    /* If set, SIGINT does not leave the cluster. It defaults to true on servers. */
+    /* If set, the agent does not leave the cluster on SIGINT. The default is true on servers. */
     bool skip_leave_on_interrupt;
-    struct acl_settings acl;              /* Its tokens can change at run time. */
+    struct acl_settings acl; /* ACL settings. The tokens in them can change at run time. */
     struct config_tls tls_https, tls_rpc; /* the TLS settings at startup */
     bool tls_for_checks;                  /* enable_agent_tls_for_checks */
-    /* server_name: the name that TLS checks expect; NULL means the host in their address */
+    /* server_name: the name that health checks over TLS expect in a certificate. If NULL, the host
+     * in the check's address is used. */
     char *tls_server_name;
     int https_port;                 /* default -1 */
     char *https_address;            /* addresses.https, or NULL to use client_addr */
@@ -163,7 +165,8 @@ struct config {
     char **http_blocked_prefixes;   /* http_config.block_endpoints */
     size_t http_blocked_count;
     json_t *http_response_headers; /* http_config.response_headers, object or NULL */
-    /* domain, alt_domain and dns_config; its strings are borrowed from this struct */
+    /* The domain, alt_domain and dns_config settings. The strings in `dns` are owned by other
+     * fields of struct config. */
     struct dns_config dns;
     /* The next three fields own the strings in dns.domain, dns.alt_domain and dns.recursors. */
     char *dns_domain;
@@ -183,8 +186,8 @@ struct config {
 int config_load(int argc, char **argv, struct config **out, struct errmsg *err);
 /* Like config_load, but appends one line per problem to `problems`. If `opens_log` is set, the
  * configured log outputs are opened even when other settings are invalid. The caller frees the
- * result with config_free, and may run with it only if there were no problems. Returns NULL if the
- * flags or a source could not be read. */
+ * result with config_free. An agent may be started with the result only if there were no problems.
+ * Returns NULL if the flags or a configuration file could not be read. */
 struct config *config_examine(int argc, char **argv, bool opens_log, struct buffer *problems);
 /* Returns the "file:line:column" of the definition at `position` in `list`, which is "services" or
  * "checks". The string is borrowed from `config`, and is empty if the location is unknown. */

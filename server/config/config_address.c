@@ -38,8 +38,8 @@ static bool config_is_private(struct in_addr address)
            (ip >> 22) == (100 << 2 | 1);
 }
 
-/* Returns whether the address is in another special-purpose range, and so is not public either (RFC
- * 6890). */
+/* Returns whether the address is in a special-purpose range (RFC 6890) other than the private ones.
+ * Such an address is neither private nor public. */
 static bool config_is_special(struct in_addr address)
 {
     static const struct {
@@ -104,8 +104,9 @@ static bool config_address_matches(const struct ifaddrs *entry, enum config_addr
     return false;
 }
 
-/* Counts this machine's matching IPv4 addresses and writes the first one to `out`. An address on
- * the default route's interface takes precedence, so that a container bridge is not chosen. */
+/* Counts this machine's IPv4 addresses that match `wanted` and `interface`, and writes the first
+ * one to `out`. An address on the default route's interface takes precedence, so that a container
+ * bridge is not chosen. */
 static size_t config_address_find(enum config_address_wanted wanted, const char *interface,
                                   char out[INET_ADDRSTRLEN])
 {

@@ -1,7 +1,8 @@
-/* Turns the merged settings into a struct config, applying defaults and validating values. Error
- * messages are Consul's where it has one. The strings in the result are either owned by it or point
- * into config->sources. This file handles the settings that have no config_build_*.c file of their
- * own. */
+/* Turns the merged settings into a struct config, applying defaults and validating values. Where
+ * Consul has an error message for a problem, the same message is used. Each string in the struct
+ * config is either owned by that struct or points into config->sources.
+ *
+ * This file handles the settings that have no config_build_*.c file of their own. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -18,7 +19,7 @@ enum {
     CONFIG_REQUEST_BURST_S = 10,
     CONFIG_KV_VALUE_BYTES_LIMIT = 32 * 1024 * 1024, /* largest allowed limits.kv_max_value_size */
     CONFIG_CHECK_OUTPUT_BYTES_LIMIT = 64 * 1024,    /* largest allowed check_output_max_size */
-    /* largest allowed bootstrap_expect; Raft's limit on servers */
+    /* largest allowed bootstrap_expect, which is the maximum number of servers in Raft */
     CONFIG_BOOTSTRAP_EXPECT_MAX = 16,
 };
 

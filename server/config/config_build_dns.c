@@ -25,8 +25,8 @@ static char *build_domain(struct config_builder *builder, const char *path, cons
     return domain;
 }
 
-/* Rejects an alt_domain whose first label is a lookup keyword or the datacenter, because names in
- * such a domain would be ambiguous. */
+/* Rejects an alt_domain whose first label is the datacenter's name or a keyword of Consul's DNS
+ * names, such as "service". Names in such a domain would be ambiguous. */
 static void build_check_alt_domain(struct config_builder *builder)
 {
     static const char *const words[] = {"service", "connect", "node", "query", "addr"};
@@ -103,7 +103,7 @@ bool config_recursor_split(const char *text, char host[CONFIG_HOST_BYTES_MAX + 1
     const char *label = strrchr(host, '.');
 
     label = label == NULL ? host : label + 1;
-    /* A numeric last label means an IP address. */
+    /* If the last label consists only of digits, the text is an IP address and not a host name. */
     return label[strspn(label, "0123456789")] != '\0';
 }
 

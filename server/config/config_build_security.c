@@ -65,7 +65,8 @@ static void build_acl(struct config_builder *builder)
         builder_fail(builder, "Unsupported down ACL policy: %.100s", down);
     }
     build_tokens(builder);
-    /* A client agent's DNS data has already been filtered by the servers. */
+    /* Only servers apply ACLs to DNS. A client agent gets its DNS data from the servers, which have
+     * already filtered it. */
     builder->config->dns.restricted = acl->enabled && builder->config->server;
 }
 
@@ -147,8 +148,8 @@ static void build_tls_ports(struct config_builder *builder)
     build_tls(builder, internal, "verify_incoming_rpc", rpc);
     rpc->verify_server_hostname =
         json_is_true(tls_get(builder, internal, "verify_server_hostname"));
-    /* A server that requires incoming TLS also uses TLS for outgoing connections, because servers
-     * with the same configuration would otherwise reject it. */
+    /* A server that requires TLS on incoming connections also uses TLS on outgoing ones. Otherwise
+     * other servers with the same configuration would reject its connections. */
     rpc->verify_outgoing = json_is_true(tls_get(builder, internal, "verify_outgoing")) ||
                            rpc->verify_server_hostname || (config->server && rpc->verify_incoming);
     if (rpc->verify_outgoing && rpc->ca_file == NULL && rpc->ca_path == NULL) {

@@ -9,8 +9,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Guesses the file position that the error message `text` is about. It prefers the longest key that
- * the message names, and then the longest value that it quotes. Returns NULL if nothing matches. */
+/* Guesses which position in the configuration files the error message `text` is about. The best
+ * match is the longest key that appears in the message. If no key appears, it is the longest value
+ * that the message quotes. Returns NULL if nothing matches. */
 static const char *builder_origin(const struct config_settings *settings, const char *text)
 {
     const char *path, *best = NULL;

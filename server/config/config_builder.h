@@ -2,8 +2,9 @@
 #define SERVER_CONFIG_CONFIG_BUILDER_H
 
 /* Helpers for the config_build_*.c files. A setting is looked up by its path, and `otherwise` is
- * the default for an unset key. An invalid value is recorded with builder_fail and replaced by one
- * within the bounds, so callers can continue without checking for errors. */
+ * the default for an unset key. If a value is invalid, the helper records an error with
+ * builder_fail and returns a valid substitute. Callers can therefore continue without checking for
+ * errors. */
 
 #include "server/config/config_internal.h"
 
@@ -25,7 +26,8 @@ void builder_fail(struct config_builder *builder, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
 
 /* Returns the borrowed value of a setting, or NULL if it is not set. Here and in the functions
- * below, `path` must be an honoured key in config_keys and must have the requested type. */
+ * below, `path` must be a key that config_keys lists as supported ("honoured"), and the key must
+ * have the requested type. */
 json_t *builder_get(const struct config_builder *builder, const char *path);
 /* Returns a boolean setting. */
 bool builder_bool(const struct config_builder *builder, const char *path, bool otherwise);
@@ -44,8 +46,8 @@ uint32_t builder_ms(struct config_builder *builder, const char *path, int64_t ot
 /* Like builder_ms, but returns whole seconds. */
 uint32_t builder_seconds(struct config_builder *builder, const char *path, int64_t otherwise_ns);
 /* Appends copies of a list setting's strings to the array `*strings`, with address templates
- * expanded. The caller owns the array and the strings. More than `max` entries in total fail the
- * build. Does nothing if the build has already failed. */
+ * expanded. The caller owns the array and the strings. The build fails if the array would have more
+ * than `max` entries. Does nothing if the build has already failed. */
 void builder_strings(struct config_builder *builder, const char *path, char ***strings,
                      size_t *count, size_t max);
 /* Returns a copy of `text` that the caller frees. When out of memory, fails the build and returns

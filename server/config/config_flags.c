@@ -247,7 +247,7 @@ static int config_flag_parse(int argc, char **argv, int *position, struct config
         return errmsg_set(err, -1, "flag provided but not defined: -%.*s",
                           name_size < 100 ? (int)name_size : 100, name);
     }
-    /* Preset the message for jansson failures, which do not set `err` themselves. */
+    /* Set the error message in advance, because a failing jansson call does not set `err`. */
     (void)errmsg_set(err, -1, "-%s: out of memory, or a value that is not UTF-8", flag->name);
     if (config_flag_is_bool(flag)) {
         return config_flag_set_bool(flags, flag, equals != NULL ? equals + 1 : "true", err);

@@ -28,7 +28,7 @@ enum {
 enum config_kind {
     CONFIG_BOOL,
     CONFIG_INT,
-    CONFIG_NUMBER, /* a number whose fraction is significant */
+    CONFIG_NUMBER, /* a number that may have a fractional part */
     CONFIG_STRING,
     CONFIG_DURATION, /* a duration string in Go's syntax */
     CONFIG_STRINGS,  /* a list of strings, concatenated across sources */
@@ -42,16 +42,18 @@ enum config_kind {
 
 enum config_use {
     CONFIG_HONOURED,
-    CONFIG_IGNORED, /* logs a warning, unless the value disables the feature */
-    CONFIG_ALWAYS,  /* behaves as if always true; logs a warning if set to false */
-    CONFIG_REFUSED, /* is an error, unless the value disables the feature */
+    /* The key has no effect. It logs a warning, unless its value disables the feature. */
+    CONFIG_IGNORED,
+    CONFIG_ALWAYS,  /* The feature is always on. Setting the key to false logs a warning. */
+    CONFIG_REFUSED, /* The key is an error, unless its value disables the feature. */
 };
 
 struct config_key {
     const char *path;
     enum config_kind kind;
     enum config_use use;
-    const char *note; /* for a key that is not honoured, the reason or the alternative */
+    /* for a key that Proconsul ignores or rejects: the reason, or what to use instead */
+    const char *note;
 };
 
 /* The key tables, in the same order as in docs/reference/configuration.md. */
@@ -136,8 +138,8 @@ bool config_is_any_ip(const char *text); /* true for a wildcard such as "0.0.0.0
 /* Expands the templates {{ GetPrivateIP }}, {{ GetPublicIP }} and {{ GetInterfaceIP "eth0" }} in
  * `text`. Returns a string that the caller frees, or NULL on failure. */
 char *config_address_expand(const char *key, const char *text, struct errmsg *err);
-/* Returns this machine's private IPv4 address as a string that the caller frees. Like Consul, it
- * fails with NULL unless there is exactly one. */
+/* Returns this machine's private IPv4 address as a string that the caller frees. Like Consul, this
+ * function fails unless the machine has exactly one such address. Returns NULL on failure. */
 char *config_address_private(struct errmsg *err);
 
 #endif

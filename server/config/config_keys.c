@@ -8,7 +8,7 @@
 
 #include "server/config/config_internal.h"
 
-/* Notes that many keys share. */
+/* Explanations that many of the keys below share. */
 static const char note_one_datacenter[] = "Proconsul supports a single datacenter";
 static const char note_no_mesh[] = "Proconsul has no service mesh";
 static const char note_enterprise[] = "this is a feature of Consul Enterprise";

@@ -63,8 +63,8 @@ static void config_note_origin(struct config_settings *settings, const struct co
     buffer_deinit(&origin);
 }
 
-/* Records the file position of `item`, which is about to be appended to `list`. The position of its
- * first member is used. */
+/* Records the file position of `item`, which is about to be appended to `list`. An item's position
+ * is taken to be that of its first member. */
 static void config_note_item(struct config_settings *settings, const struct config_place *place,
                              const char *name, const json_t *list, json_t *item)
 {
@@ -75,7 +75,8 @@ static void config_note_item(struct config_settings *settings, const struct conf
     config_note_origin(settings, place, path, item, first != NULL ? first : "");
 }
 
-/* Records an error about the member `name` of `object`, so that reading can continue. */
+/* Records an error about the member `name` of `object`. The caller then continues with the next
+ * member. */
 static void config_note_problem(struct config_settings *settings, const struct config_place *place,
                                 const json_t *object, const char *name, const struct errmsg *err)
 {
@@ -308,7 +309,8 @@ static bool config_is_off(const struct config_key *key, const json_t *value)
     return false;
 }
 
-/* Returns an error for a rejected key, and adds a key without effect to `settings->ignored`. */
+/* Returns an error if Proconsul rejects this key. If the key is accepted but has no effect, adds it
+ * to `settings->ignored`. */
 static int config_check_use(struct config_settings *settings, const struct config_place *place,
                             const struct config_key *key, const json_t *value, struct errmsg *err)
 {
@@ -453,7 +455,8 @@ static int config_read_weights(const struct config_place *place, const char *nam
     return 0;
 }
 
-/* Validates one member of a definition and adds it to `copy` under the key table's spelling. */
+/* Validates one member of a definition and adds it to `copy`. The member's name is spelled there as
+ * in the key table. */
 static int config_read_member(struct config_settings *settings, const struct config_place *place,
                               const char *name, json_t *value, json_t *copy, struct errmsg *err)
 {
@@ -656,8 +659,8 @@ static void config_read_section(struct config_settings *settings, const struct c
     }
 }
 
-/* Returns whether to parse the text as HCL. Like Consul's HCL parser, it treats text that starts
- * with a brace as JSON. */
+/* Returns whether to parse the text as HCL. As in Consul's HCL parser, text that starts with a
+ * brace counts as JSON. */
 static bool config_is_hcl(const struct config_settings *settings, const char *name,
                           struct slice text)
 {

@@ -47,8 +47,9 @@ static void place_count(const char *start, const char *at, size_t *line, size_t 
     }
 }
 
-/* Builds the lookup key for a member from its object's address and its name. The value's address
- * would not work, because jansson shares one instance each of true and false. */
+/* Builds the key under which a member's position is stored. The key consists of the address of the
+ * enclosing object and the member's name. The address of the member's value would not be unique,
+ * because jansson has only one instance each of true and false. */
 static const char *place_key(char out[HCL_PLACE_BYTES], const json_t *object, const char *name)
 {
     (void)snprintf(out, HCL_PLACE_BYTES, "%p %.128s", (const void *)object, name);
@@ -80,8 +81,9 @@ void hcl_place(struct buffer *out, struct slice text, const json_t *places, cons
     }
 }
 
-/* Records the member positions of a JSON object or array, scanning from just after its opening
- * bracket to its closing one. jansson has already limited the nesting depth. */
+/* Records the positions of the members of a JSON object or array. The scan starts just after the
+ * opening bracket and ends at the closing bracket. jansson has already limited the nesting
+ * depth. */
 static void place_members(struct hcl *hcl, const json_t *value)
 {
     const json_t *next = json_array_get(value, 0);
@@ -389,8 +391,9 @@ static bool hcl_is_list(const char *key)
     return false;
 }
 
-/* Adds `value` to the innermost list, or to the innermost object under `key`, and takes ownership
- * of it. If `block` is set, repeated keys are collected into a list. */
+/* Takes ownership of `value` and adds it to the innermost open container. If the container is an
+ * object, `key` is the member's name. If `block` is set, values with the same key are collected
+ * into a list. */
 static void hcl_put(struct hcl *hcl, const char *key, json_t *value, bool block)
 {
     json_t *parent = hcl->frames[hcl->depth - 1].value;
@@ -503,8 +506,8 @@ static void hcl_read_item(struct hcl *hcl)
         for (size_t i = 0; i < count && !hcl->failed; i++) {
             json_t *object = json_object();
 
-            /* The objects for labels get ' ' as their end, so hcl_leave closes them together with
-             * the block. */
+            /* Each block label creates an enclosing object. Such an object gets ' ' as its closing
+             * character, which tells hcl_leave to close it together with the block. */
             hcl_put(hcl, keys[i], object, true);
             if (!hcl->failed) {
                 hcl_enter(hcl, object, i + 1 < count ? ' ' : '}');

@@ -12,9 +12,9 @@
 
 enum { HCL_DEPTH_MAX = 32 }; /* maximum nesting depth of blocks, lists and objects */
 
-/* Parses HCL into the JSON object that means the same to Consul. A block becomes an object.
- * Repeated blocks become a list, and so do blocks that Consul always reads as lists, such as
- * `services`, `checks` and `watches`. The caller releases the result with json_decref. On a syntax
+/* Parses HCL into the equivalent JSON object, as Consul interprets it. A block becomes an object.
+ * Repeated blocks become a list. Some blocks, such as `services`, `checks` and `watches`, become a
+ * list even if they appear only once. The caller releases the result with json_decref. On a syntax
  * error, returns NULL with a message in `err` that starts with "line:column: ". */
 json_t *hcl_parse(struct slice text, struct errmsg *err);
 /* Like hcl_parse, but also records the position of each member name in the JSON object `places`,

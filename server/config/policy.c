@@ -44,7 +44,8 @@ static int policy_put(const struct policy_section *section, const char *name, co
                           caller_resource_names[section->resource],
                           section->prefix ? "_prefix" : "", name, key ? "list, " : "");
     }
-    /* Consul accepts a capitalized level such as `operator = "Read"`, but it grants nothing. */
+    /* Consul accepts a capitalized access level such as `operator = "Read"`, but such a rule grants
+     * nothing. */
     if (access != ACCESS_DENY && !caller_resource_is_named(section->resource) &&
         strpbrk(json_string_value(level), "READWIT") != NULL) {
         return 0;
@@ -61,7 +62,7 @@ static int policy_read_rule(const struct policy_section *section, const char *na
     const struct slice intentions = json_slice(json_find(rule, "intentions"));
     const enum caller_access access = caller_access_from(intentions);
 
-    /* Consul accepts `key { policy = "read" }` without a name, but it grants nothing. */
+    /* Consul accepts `key { policy = "read" }` without a name, but such a rule grants nothing. */
     if (!json_is_object(rule)) {
         return strcasecmp(name, "policy") == 0 ? 0
                                                : policy_malformed(section, "a block for each name");

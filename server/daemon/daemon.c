@@ -19,13 +19,14 @@
 enum {
     DAEMON_DRAIN_MS_MAX = 5000, /* longest wait for HTTP requests in progress during shutdown */
     DAEMON_CLOSE_MS_MAX = 5000, /* longest wait for event loop handles to close during shutdown */
-    DAEMON_WATCHDOG_MS = 250,   /* how often a server checks for event loop stalls */
-    DAEMON_SLOW_MS = 1000,      /* how often a client agent checks, so that it wakes up less */
+    DAEMON_WATCHDOG_MS = 250,   /* interval at which a server checks for event loop stalls */
+    /* interval at which a client agent checks for stalls; longer, so that it wakes up less often */
+    DAEMON_SLOW_MS = 1000,
     DAEMON_STALL_MS_WARN = 500, /* a longer stall is logged */
     DAEMON_SETTLED_MS = 5000,   /* startup is considered complete after this time */
 };
 
-/* State that only the life cycle needs. It lives on the stack of daemon_run. */
+/* State that only this file needs for startup and shutdown. It lives on the stack of daemon_run. */
 struct daemon_life {
     struct daemon *daemon;
     uv_loop_t loop;
@@ -312,8 +313,9 @@ static void daemon_stop_signalled(void *context)
     struct daemon_life *life = context;
 
     if (life->leave_requested) {
-        /* This is the first external signal. A service manager typically runs `consul leave` and
-         * sends SIGTERM when that returns, so let the shutdown continue. */
+        /* `consul leave` started the shutdown, and this is the first signal from outside. A service
+         * manager typically runs `consul leave` and then sends SIGTERM, so let the graceful
+         * shutdown continue. */
         life->leave_requested = false;
         log_write(LOG_INFO, "agent",
                   "already leaving the cluster; send another signal to exit immediately");
@@ -440,8 +442,8 @@ static void daemon_on_close_guard(uv_timer_t *handle)
 }
 
 /* Closes the daemon's handles and runs the event loop until all handles have closed, for at most
- * DAEMON_CLOSE_MS_MAX. Returns false if a handle or request is still active, in which case its
- * memory must not be freed. */
+ * DAEMON_CLOSE_MS_MAX. Returns false if a libuv handle or request is still active. The caller must
+ * then not free the memory that libuv may still use. */
 static bool daemon_close_handles(struct daemon_life *life)
 {
     if (!life->handles_open) {
@@ -483,8 +485,8 @@ static int daemon_open_reload_socket(struct daemon_life *life, struct errmsg *er
     return reload_socket_open(&life->reload_socket, &life->loop, path, err);
 }
 
-/* Registers the gossip and RPC ports with the socket activation code. The agent always binds these
- * ports itself and never takes them from the service manager. */
+/* Tells the socket activation code which ports are used for gossip and RPC. The agent always binds
+ * these ports itself and never takes them from the service manager. */
 static void daemon_note_cluster_ports(const struct config *config)
 {
     activation_note_port("gossip", SOCK_STREAM, config->serf_lan, (uint16_t)config->serf_lan_port);
@@ -518,7 +520,8 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
         if (!life->pid_file_written && config->server) {
             return -1;
         }
-        /* A client agent keeps running, because local applications depend on it. */
+        /* A client agent keeps running without a pid file, because local applications depend on the
+         * agent. */
         if (!life->pid_file_written) {
             log_write(LOG_WARN, "agent", "%s", err->text);
         }
@@ -530,7 +533,8 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
     if (log_is_json()) {
         log_write(LOG_INFO, "agent", "Consul agent running!");
     } else {
-        printf("==> Consul agent running!\n"); /* Scripts wait for this line of Consul's. */
+        /* Consul prints this line, and scripts wait for it. */
+        printf("==> Consul agent running!\n");
     }
     (void)fflush(stdout);
     return 0;
@@ -580,7 +584,8 @@ int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *cont
     }
     if (!closed) {
         (void)fflush(stdout);
-        /* A worker thread is stuck on a disk or a name server, and exit() would wait for it. */
+        /* A worker thread is stuck on a disk or a name server. Use _exit(), because exit() would
+         * wait for that thread. */
         _exit(life.exit_status);
     }
     daemon_security_stop(daemon);

@@ -21,7 +21,8 @@
 #include "server/net/port.h"
 #include "server/v1/v1.h"
 
-/* The callbacks of a role. Each receives the `context` that was passed to daemon_run. */
+/* The callbacks that implement one of the two roles, server or client agent. Each callback receives
+ * the `context` that was passed to daemon_run. */
 struct daemon_role {
     const char *name; /* "server" or "agent", for log messages */
     /* `start` starts the role's components in dependency order and returns 0 on success. `stop` is
@@ -89,14 +90,16 @@ struct daemon {
 };
 
 /* Runs the process until SIGTERM or SIGINT. Takes ownership of `config`. `daemon` must be zeroed,
- * and may be freed afterwards. Returns the exit status: as in Consul, 0 if the node left the
- * cluster (see leave_on_terminate) and otherwise 1. Returns EX_CONFIG if startup failed because of
- * a conflict with the service manager's sockets. */
+ * and may be freed afterwards.
+ *
+ * Returns the exit status. As in Consul, the status is 0 if the node left the cluster (see
+ * leave_on_terminate), and otherwise 1. It is EX_CONFIG if startup failed because of a conflict
+ * with the service manager's sockets. */
 int daemon_run(struct daemon *daemon, const struct daemon_role *role, void *context,
                struct config *config);
 
-/* Waits up to five seconds for the HTTP requests in progress, and then stops the event loop. This
- * function itself does not block. */
+/* Arranges for the event loop to stop when the HTTP requests in progress have finished, or after
+ * five seconds at the latest. Does not block. */
 void daemon_drain(struct daemon *daemon);
 
 /* Rereads the configuration, as on SIGHUP, and applies the services, checks, log level, limits,
@@ -116,8 +119,8 @@ struct link_identity daemon_identity(const struct daemon *daemon);
  * servers. Returns 0, or an error code with `err` set. */
 int daemon_start_membership(struct daemon *daemon, const struct uuid *cluster_id,
                             struct errmsg *err);
-/* Starts the local services and checks, which access the cluster catalog through a copy of
- * `catalog`. Returns 0, or an error code with `err` set. */
+/* Starts the local services and checks. `catalog` is their interface to the cluster's catalog, and
+ * the struct is copied. Returns 0, or an error code with `err` set. */
 int daemon_start_agent(struct daemon *daemon, const struct agent_catalog *catalog,
                        struct errmsg *err);
 /* Starts the HTTP server and the log monitor. The caller sets the role-specific fields of
@@ -132,8 +135,8 @@ void daemon_stop_agent(struct daemon *daemon);
 /* Ends the responses that stream the log, which would otherwise never finish. Does nothing if the
  * monitor is not running. */
 void daemon_stop_monitor(struct daemon *daemon);
-/* Ends all HTTP requests and frees the HTTP server and the user events. The store and other
- * components that requests read must still exist. */
+/* Ends all HTTP requests and frees the HTTP server and the user events. Call it before stopping the
+ * store or any other component that requests use. */
 void daemon_stop_http(struct daemon *daemon);
 
 #endif

@@ -1,6 +1,6 @@
 /* Periodically writes this node's network coordinate, as measured by gossip, to the catalog. Each
- * update is a Raft write, so the coordinate is sent only when it has moved enough to affect sorting
- * by distance, and otherwise once an hour. */
+ * update costs a Raft write. The coordinate is therefore sent only when it has moved enough to
+ * affect sorting by distance, or when an hour has passed. */
 
 #include <math.h>
 
@@ -10,7 +10,8 @@
 enum {
     COORDINATE_FIRST_MS = 5 * 1000, /* initial delay, so that gossip can measure some round trips */
     COORDINATE_LOOK_MS = 15 * 1000, /* Consul's shortest update interval */
-    /* Resend an unchanged coordinate, because deregistering the node deletes it. */
+    /* Interval at which even an unchanged coordinate is sent again. This is needed because
+     * deregistering a node deletes its coordinate from the catalog. */
     COORDINATE_AGAIN_MS = 60 * 60 * 1000,
 };
 static const double COORDINATE_MOVED_S = 0.0005;

@@ -49,10 +49,13 @@ struct daemon_dns {
     struct daemon_dns_source source;
     struct dns_server *server;
     uv_timer_t timer;
-    uv_async_t async; /* signals that a DNS thread wants the store confirmed */
+    /* A DNS thread signals this handle when a query needs the store to be up to date. */
+    uv_async_t async;
     struct daemon_recursors *recursors;
-    uint64_t confirming; /* the ticket that the source is confirming; 0 if there is none */
-    uint64_t metrics_ms; /* when to update the metrics next */
+    /* DNS requests for an up-to-date store are numbered. This is the highest number that the
+     * running source.confirm call covers, or 0 if no call is running. */
+    uint64_t confirming;
+    uint64_t metrics_ms;                          /* when to update the metrics next */
     struct dns_times domain_times, reverse_times; /* the histograms at the last metrics update */
     unsigned handles;                             /* number of open libuv handles */
 };
@@ -65,8 +68,9 @@ static uint64_t dns_total(const struct dns_stats *stats, size_t index)
     return total;
 }
 
-/* Adds the query times recorded since `seen` to a metric as samples, and updates `seen`. The count
- * and the sum are exact, and the individual samples are accurate to a factor of two. */
+/* Records the DNS query times that were added to the histogram `now` since the earlier histogram
+ * `seen`, as samples of `metric`. Then updates `seen`. The count and the sum are exact. Individual
+ * samples are accurate to a factor of two. */
 static void dns_tell_times(struct metrics *metrics, int metric, const struct dns_times *now,
                            struct dns_times *seen)
 {
@@ -115,15 +119,15 @@ static void dns_on_timer(uv_timer_t *timer)
     }
 }
 
-/* --- confirmations --- */
+/* --- bringing the store up to date for DNS queries --- */
 
 static void dns_on_async(uv_async_t *async)
 {
     struct daemon_dns *dns = async->data;
 
     if (dns->confirming == 0) {
-        /* Take the ticket before starting the confirmation, so that it covers only earlier
-         * requests. */
+        /* Read the number of the latest request before the update starts. The update does not cover
+         * requests that arrive later. */
         dns->confirming = dns_server_confirm_wanted(dns->server);
         dns->source.confirm(dns->source.context);
     }
@@ -146,7 +150,7 @@ void daemon_dns_confirmed(struct daemon_dns *dns, bool good)
     }
 }
 
-/* Asks the event loop to confirm the store. Runs on a DNS thread. */
+/* Asks the event loop to bring the store up to date with the cluster. Runs on a DNS thread. */
 static void dns_confirm(void *context)
 {
     struct daemon_dns *dns = context;

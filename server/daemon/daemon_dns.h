@@ -2,8 +2,8 @@
 #define SERVER_DAEMON_DAEMON_DNS_H
 
 /* Runs the DNS responder for servers and client agents. This module starts the responder on the
- * configured addresses, resolves the names of recursors, exports its metrics, and relays its
- * requests to confirm that the store is current. */
+ * configured addresses, resolves the names of recursors and exports the DNS metrics. When a DNS
+ * thread needs the store to be up to date, this module passes the request to the event loop. */
 
 #include "dns/dns.h"
 #include "kv/util/errmsg.h"
@@ -12,16 +12,19 @@ struct config;
 struct daemon;
 struct daemon_dns;
 
-/* The store that DNS answers from, and the callbacks that track its age. All pointers must stay
- * valid until daemon_dns_stop. */
+/* The source of DNS data: the store from which queries are answered, and the callbacks that track
+ * how current the store is. All pointers must stay valid until daemon_dns_stop. */
 struct daemon_dns_source {
     struct store *store;
-    bool absent;                     /* initial value for dns_server_set_absent */
-    const struct dns_mirror *mirror; /* NULL if the store holds the whole catalog */
+    /* The store has no usable data at first. This is the initial value for
+     * dns_server_set_absent. */
+    bool absent;
+    /* a client agent's partial copy of the catalog; NULL if the store holds the whole catalog */
+    const struct dns_mirror *mirror;
     uint64_t tick_ms;
     void *context;
-    /* Called every tick_ms, so that the source can call dns_server_set_fresh and
-     * dns_server_set_absent. */
+    /* Called every tick_ms. The callback reports whether the store is current and usable, by
+     * calling dns_server_set_fresh and dns_server_set_absent. */
     void (*tick)(void *context, struct dns_server *dns);
     /* Asks the source to bring the store up to date with the cluster. The source must then call
      * daemon_dns_confirmed, and may do so before it returns. */

@@ -33,8 +33,9 @@ int daemon_security_use_keys(struct daemon *daemon, struct errmsg *err);
 /* Logs which ports are unprotected or unencrypted, if any. */
 void daemon_security_report(const struct daemon *daemon);
 
-/* Certificates that have been read but are not in use yet. A reload reads them first and installs
- * them later, so that a failure in between changes nothing. */
+/* Certificates that have been read but are not in use yet. A reload first reads the certificates
+ * and installs them only at the end. If the reload fails in between, the old certificates stay in
+ * use. */
 struct daemon_certificates {
     struct tls_context *https, *rpc; /* owned; NULL if the port has no TLS settings */
 };

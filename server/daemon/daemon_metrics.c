@@ -175,7 +175,7 @@ void daemon_metrics_tick(struct daemon *daemon, uint64_t now_ms)
     if (!metrics_is_due(daemon->metrics, now_ms)) {
         return;
     }
-    /* A client agent reads its gauges only when someone consumes them. */
+    /* A client agent updates its gauges here only if statsd or a metrics stream receives them. */
     if (daemon->config->server || statsd_is_fed(daemon->config) ||
         !LIST_EMPTY(&daemon->v1.metrics_streams)) {
         daemon_metrics_read(daemon);

@@ -58,8 +58,9 @@ void daemon_certificates_free(const struct daemon_certificates *certificates)
     tls_context_free(certificates->rpc);
 }
 
-/* Installs `context` in `*place`. An existing context is updated in place and never freed, even if
- * its files are no longer configured, because running checks borrow it. */
+/* Installs the TLS context `context` in `*place`. If `*place` already has a context, that context
+ * is updated in place. It is never freed here, even if its files are no longer configured, because
+ * running checks borrow it. */
 static void certificates_take_port(struct tls_context **place, struct tls_context *context)
 {
     if (*place == NULL) {
@@ -85,8 +86,9 @@ static void certificates_take(struct daemon *daemon, const struct config *config
     daemon_certificates_watch(daemon);
 }
 
-/* Returns the number of certificate problems of one port, and logs them if `logs` is true. Lowers
- * `*least_s` to the seconds left until the port's certificate or CA expires. */
+/* Returns the number of certificate problems of one port, and logs them if `logs` is true. If the
+ * port's certificate or CA expires in fewer than `*least_s` seconds, stores the remaining seconds
+ * in `*least_s`. */
 static unsigned certificates_judge(const struct tls_context *context, const char *port, bool needed,
                                    bool logs, int64_t *least_s)
 {
@@ -243,7 +245,7 @@ int daemon_set_token(void *context, enum acl_use use, struct slice secret, struc
         tokens_keep(daemon, use, secret, err) != 0) {
         return -1;
     }
-    /* Every valid secret fits. */
+    /* The buffer is large enough for every valid secret. */
     (void)slice_copy_text(secret, acl->tokens[use], sizeof(acl->tokens[use]));
     log_write(LOG_INFO, "agent", "Updated agent's ACL token: token=%s", acl_use_name(use));
     credentials_changed(daemon, false);

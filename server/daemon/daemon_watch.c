@@ -1,6 +1,6 @@
 /* Runs the `watches` of the configuration. Each watch is a `proconsul watch -plan` process that
- * queries this agent like any other client. ACLs therefore apply to it, and its handler cannot
- * block the event loop. */
+ * queries this agent like any other client. ACLs therefore apply to watches, and a watch handler
+ * cannot block the event loop. */
 
 #include <signal.h>
 #include <stdlib.h>
@@ -64,8 +64,8 @@ static void watch_on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *out)
     *out = uv_buf_init(watch->line, sizeof(watch->line) - 1);
 }
 
-/* Logs the output of a watch. A handler's output may contain the value of a key, so as in Consul it
- * is logged only at debug level. */
+/* Logs the output of a watch. As in Consul, the output is logged only at debug level, because a
+ * handler may print the value of a key. */
 static void watch_on_output(uv_stream_t *stream, ssize_t count, const uv_buf_t *buffer)
 {
     const struct daemon_watch *watch = stream->data;
@@ -115,7 +115,8 @@ static void watch_start(const struct daemon *daemon, struct daemon_watch *watch)
             (void)uv_read_start((uv_stream_t *)&watch->output, watch_on_alloc, watch_on_output);
         }
         if (rc == 0 && daemon->open_files_before > 0 && getrlimit(RLIMIT_NOFILE, &files) == 0) {
-            /* Restore the original limit, as for script checks. */
+            /* Give the process the open file limit that the agent was started with, as for script
+             * checks. */
             files.rlim_cur = daemon->open_files_before;
             (void)prlimit(watch->process.pid, RLIMIT_NOFILE, &files, NULL);
         }
@@ -164,7 +165,7 @@ void daemon_watches_set(struct daemon *daemon, const struct config *config)
         daemon->watches = watch->next;
         watch->dismissed = true;
         if (watch->handles > 0 && uv_is_active((uv_handle_t *)&watch->process)) {
-            /* The watch's handler then gets SIGTERM. */
+            /* When the watch process dies, its running handler receives SIGTERM. */
             (void)uv_process_kill(&watch->process, SIGKILL);
         }
         watch_release(watch);

@@ -35,12 +35,13 @@ enum {
     PROCESS_STOP_MS_MAX = 10 * 1000,
     /* Blocks of this size or more are mapped separately, and are unmapped when freed. */
     PROCESS_MAPPED_BYTES_MIN = 1 << 20,
-    PROCESS_TABLE_BYTES_MIN = 1 << 14, /* the mapping threshold during startup */
+    PROCESS_TABLE_BYTES_MIN = 1 << 14, /* replaces PROCESS_MAPPED_BYTES_MIN during startup */
     /* This much free memory at the top of the heap is returned to the system. */
     PROCESS_TRIMMED_BYTES_MIN = 1 << 19,
     /* Number of malloc arenas: one for the event loop, and one for all other threads. */
     PROCESS_ARENAS_MAX = 2,
-    /* A lower limit is too small for the permitted number of connections. */
+    /* An open file limit below this value causes a warning. It is too low for the permitted number
+     * of connections. */
     PROCESS_OPEN_FILES_WARN = 4096
 };
 
@@ -52,8 +53,8 @@ enum {
 void process_tame_allocator(bool started)
 {
 #ifdef __GLIBC__
-    /* Most of the tables allocated at startup are never used. If they are mapped, their pages are
-     * not touched, not even to zero them. */
+    /* Most of the tables allocated at startup are never used. If malloc gets them from mmap, their
+     * pages are never touched, not even for zeroing, and so take no memory. */
     (void)mallopt(M_MMAP_THRESHOLD, started ? PROCESS_MAPPED_BYTES_MIN : PROCESS_TABLE_BYTES_MIN);
     (void)mallopt(M_TRIM_THRESHOLD, PROCESS_TRIMMED_BYTES_MIN);
     (void)mallopt(M_ARENA_MAX, PROCESS_ARENAS_MAX);
@@ -83,7 +84,7 @@ static int process_drop_object(struct dl_phdr_info *object, size_t size, void *c
 
         /* Skip writable segments, because dropping their pages would discard our changes. */
         if (part->p_type == PT_LOAD && (part->p_flags & PF_W) == 0) {
-            /* On failure, the pages stay. */
+            /* On failure, the pages simply stay resident. */
             (void)madvise((void *)begin, end - begin, MADV_DONTNEED);
         }
     }
@@ -297,9 +298,9 @@ int process_write_pid_file(const char *path, struct errmsg *err)
 
 /* --- the shutdown guard --- */
 
-/* While the components stop, the event loop is either not running or waiting for a worker, and a
- * hung disk can block it forever. A separate thread therefore handles signals and enforces a
- * deadline. These values are the bytes that it receives through a pipe. */
+/* While the components stop, the event loop is either not running or waiting for a worker. A hung
+ * disk can block it forever. A separate guard thread therefore handles signals and enforces a
+ * deadline. The values below are the bytes that the guard thread receives through a pipe. */
 enum { GUARD_SIGNAL = 1, GUARD_DONE };
 
 /* This state is global, so that the signal handler can reach it. */
@@ -340,7 +341,7 @@ static void *process_guard_run(void *context)
                 LOG_ERROR, "agent",
                 "shutdown did not finish in %d ms, exiting immediately; check for a hung disk",
                 PROCESS_STOP_MS_MAX);
-            _exit(1); /* Exit as after a second signal. */
+            _exit(1); /* Exit immediately, as a second signal would make the process do. */
         }
         if (poll(&told, 1, (int)(end_ms - now_ms)) == 1 && read(told.fd, &what, 1) == 1 &&
             what == GUARD_SIGNAL) {
@@ -383,8 +384,8 @@ void process_guard_end(void)
 
 void process_keep_secrets(void)
 {
-    /* Neither call can fail with these arguments. The limit alone would not prevent a core dump to
-     * a pipe. */
+    /* Neither call can fail with these arguments. Both are needed, because RLIMIT_CORE does not
+     * prevent a core dump to a pipe. */
     (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
     (void)prctl(PR_SET_DUMPABLE, 0);
 }
@@ -404,8 +405,8 @@ int process_mark_folder(const char *dir, struct errmsg *err)
 {
     char path[4096], text[32] = "";
 
-    /* Refuse a Consul data directory. We would start an empty cluster beside Consul's files, and
-     * Patroni would find all its keys missing. */
+    /* Refuse a Consul data directory. Otherwise we would start an empty cluster beside Consul's
+     * files, and Patroni would find all its keys missing. */
     for (int i = 0; i < 2; i++) {
         (void)snprintf(path, sizeof(path), "%s/raft/%s", dir,
                        i == 0 ? "raft.db" : "wal/wal-meta.db");
@@ -444,7 +445,7 @@ int process_mark_folder(const char *dir, struct errmsg *err)
                   PROCONSUL_VERSION);
     }
     (void)snprintf(text, sizeof(text), "%d\n", PROCONSUL_FORMAT);
-    /* If the disk is full, the next start writes the file. */
+    /* A failure, such as a full disk, is ignored. The next start tries again to write the file. */
     (void)process_write_file(dir, "format", text, NULL);
     return 0;
 }

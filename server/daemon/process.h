@@ -15,12 +15,12 @@
  * Call it with `started` false before startup and with `started` true afterwards. Does nothing with
  * other C libraries. */
 void process_tame_allocator(bool started);
-/* Returns free pages in the middle of the heap to the system. A burst of requests leaves many of
- * them. */
+/* Returns free pages in the middle of the heap to the system. A burst of requests leaves many such
+ * pages behind. */
 void process_trim(void);
-/* Unmaps the read-only pages of the program and its libraries, many of which only startup needs.
- * Pages that are used again come back from the page cache. This halves the resident memory of an
- * idle agent. */
+/* Drops the read-only pages of the program and its libraries from resident memory. Many of these
+ * pages are needed only at startup. A page that is used again comes back from the page cache. This
+ * halves the resident memory of an idle agent. */
 void process_drop_start(void);
 /* Unblocks all signals and restores the default action of SIGCHLD, in case the parent process
  * changed them. Also ignores SIGPIPE. Cannot fail. */
@@ -39,12 +39,13 @@ int process_make_folder(const char *path, struct errmsg *err);
 int process_lock_folder(const char *path, int *lock_fd, struct errmsg *err);
 /* Returns true if an earlier process has saved a node ID in `data_dir`, which may be NULL. */
 bool process_has_run(const char *data_dir);
-/* Sets `*id` to the node ID. It uses `configured`, or else the ID in data_dir, or else a new random
- * ID, and saves the result in data_dir. `data_dir` and `configured` may be NULL.
+/* Sets `*id` to the node ID and saves the ID in data_dir. The ID is `configured`, or else the one
+ * found in data_dir, or else a new random one. `data_dir` and `configured` may be NULL. Returns 0
+ * on success.
  *
- * A server passes `must_keep`, because Raft identifies it by this ID. The function then returns -1
- * with `err` set if the ID cannot be read or saved. Without `must_keep`, it logs a warning and
- * continues. Returns 0 on success. */
+ * If the ID cannot be read or saved, the result depends on `must_keep`. If `must_keep` is true, the
+ * function returns -1 with `err` set. Otherwise it logs a warning and continues. A server passes
+ * true, because Raft identifies servers by their node ID. */
 int process_choose_node_id(const char *data_dir, const char *configured, bool must_keep,
                            struct uuid *id, struct errmsg *err);
 
@@ -54,8 +55,8 @@ void process_notify(const char *state);
 /* Writes the process ID to the file at `path`. Returns 0, or -1 with `err` set. */
 int process_write_pid_file(const char *path, struct errmsg *err);
 
-/* Starts a thread that supervises shutdown, during which the event loop does not run. The thread
- * calls `on_signal` for each SIGTERM or SIGINT, and exits the process unless process_guard_end is
+/* Starts a thread that supervises shutdown while the event loop is not running. The thread calls
+ * `on_signal` for each SIGTERM or SIGINT. It terminates the process unless process_guard_end is
  * called within ten seconds. Logs a warning and returns false if the thread cannot be started. */
 bool process_guard_start(void (*on_signal)(void *context), void *context);
 /* Stops the guard thread and waits for it. Call it only if process_guard_start returned true. */
@@ -71,10 +72,10 @@ void process_keep_secrets(void);
 /* Sends a keep-alive to systemd's watchdog, if it is enabled. Returns the number of milliseconds
  * until the next call is due. */
 uint64_t process_pulse(void);
-/* Checks the format of a server's data directory and marks it with PROCONSUL_FORMAT. Call it before
- * writing to the directory. Logs a warning if it upgrades an older format, because that prevents a
- * downgrade. Returns 0, or -1 with `err` set if the directory belongs to Consul or has a newer
- * format. */
+/* Checks the format version of a server's data directory, and records PROCONSUL_FORMAT as its
+ * version. Call this function before writing to the directory. Upgrading an older format logs a
+ * warning, because older releases can then no longer use the directory. Returns 0, or -1 with `err`
+ * set if the directory belongs to Consul or has a newer format. */
 int process_mark_folder(const char *dir, struct errmsg *err);
 
 #endif

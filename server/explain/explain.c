@@ -1,7 +1,10 @@
-/* Builds an explanation from the journal. A single scan collects two lists. "Events" are the
- * entries about the requested key, node or service. "Clues" are all entries that involve no
- * session, such as changes of members, checks and leaders. Each event is then matched with the
- * clues around it to find its cause. */
+/* Builds the explanation of what happened to a key, node or service. The input is the journal, the
+ * servers' record of cluster events.
+ *
+ * A single scan of the journal collects two lists. "Events" are the entries about the requested
+ * key, node or service. "Clues" are all entries that involve no session, such as changes of
+ * members, checks and leaders. To find the cause of an event, the event is then matched with the
+ * clues recorded shortly before and after it. */
 
 #include <stdlib.h>
 
@@ -20,7 +23,8 @@ enum {
 
 struct event {
     uint64_t id, time_ms;
-    size_t clues; /* number of clues collected up to this event */
+    /* number of clues (journal entries that involve no session) collected up to this event */
+    size_t clues;
 };
 
 struct inquiry {
@@ -93,10 +97,13 @@ static bool node_runs(struct store_txn *txn, struct slice node, struct slice nam
     return runs;
 }
 
-/* Returns true if the entry is an event of this explanation. Besides the entries about the target
- * itself, this includes restores, elections, and either membership changes of a service's nodes or
- * muted senders. Membership changes, and elections that followed no known loss of a leader, count
- * only after the first event. */
+/* Returns true if the journal entry belongs in this explanation. These entries do:
+ * - entries about the requested key, node or service;
+ * - snapshot restores and leader elections;
+ * - for a service, membership changes of the nodes that run it;
+ * - for a key or node, JOURNAL_SENDER_MUTED entries.
+ * Membership changes are skipped until a first entry has been selected. So are elections that do
+ * not record since when the leader was missing. */
 static bool inquiry_wants(const struct inquiry *inquiry, const struct journal_entry *entry)
 {
     const struct explain_question *question = &inquiry->question;
@@ -176,7 +183,7 @@ static struct journal_entry inquiry_get(const struct inquiry *inquiry, uint64_t 
                : (struct journal_entry){0};
 }
 
-/* --- matching events with clues --- */
+/* --- finding the journal entries that explain an event --- */
 
 static int compare_clues(const void *left, const void *right)
 {
@@ -243,8 +250,8 @@ static void inquiry_put_event(struct inquiry *inquiry, const struct event *event
 
 /* --- lock holders over time --- */
 
-/* Appends one span, which is a period with a single holder. `holder` is NULL if the lock was free.
- * A time of 0 means unknown. `open` is true if the span has not ended yet. */
+/* Appends one span, which is a period in which the lock's holder did not change. `holder` is NULL
+ * if the lock was free. A time of 0 means unknown. `open` is true if the span has not ended yet. */
 static void inquiry_put_span(const struct inquiry *inquiry, const struct journal_entry *holder,
                              uint64_t from_ms, uint64_t to_ms, bool open, struct buffer *out)
 {
@@ -267,9 +274,9 @@ static void inquiry_put_span(const struct inquiry *inquiry, const struct journal
     buffer_append_char(out, '}');
 }
 
-/* Appends the span between the lock entries `last` and `next`. If the two are inconsistent (for
- * example, two acquisitions in a row), the journal has missed a change, and the time of that change
- * is reported as unknown. */
+/* Appends the period between two consecutive journal entries about the lock, `last` and `next`. The
+ * two may be inconsistent, for example two acquisitions in a row. The journal has then missed a
+ * change, and the time of that change is reported as unknown. */
 static void inquiry_put_between(const struct inquiry *inquiry, const struct journal_entry *last,
                                 const struct journal_entry *next, bool open, struct buffer *out)
 {
@@ -289,7 +296,8 @@ static void inquiry_put_between(const struct inquiry *inquiry, const struct jour
 static void inquiry_put_spans(const struct inquiry *inquiry, struct buffer *out)
 {
     const struct explain_question *question = &inquiry->question;
-    /* `now` is a synthetic entry for the current state of the lock. It closes the last span. */
+    /* `now` is a made-up journal entry for the current state of the lock. It ends the last period
+     * in the lock's history. */
     struct journal_entry last = {0},
                          now = {.kind = JOURNAL_LOCK_ACQUIRED, .time_ms = question->now_ms};
     char id[UUID_TEXT_BYTES + 1];
@@ -326,8 +334,8 @@ static int compare_ids(const void *left, const void *right)
     return (a->id > b->id) - (a->id < b->id);
 }
 
-/* Orders events by time. This can differ from ID order, because an event that a server observed
- * without a leader is written to the journal only after the next election. */
+/* Orders events by time. This can differ from the order of their IDs. If a server observes an event
+ * while there is no leader, the event is written to the journal only after the next election. */
 static int compare_times(const void *left, const void *right)
 {
     const struct event *a = left, *b = right;

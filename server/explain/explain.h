@@ -1,19 +1,20 @@
 #ifndef SERVER_EXPLAIN_EXPLAIN_H
 #define SERVER_EXPLAIN_EXPLAIN_H
 
-/* Turns the journal into the history of one key, node or service. Each change comes with its cause,
- * the evidence, and a recommended action (docs/how-to/explain-failover.md). Both `proconsul
- * explain` and the web UI display the result. This module only reads the store and performs no
- * other I/O. */
+/* Turns the journal (the servers' record of cluster events) into the history of one key, node or
+ * service. Each change comes with its cause, the observations that point to that cause, and a
+ * recommended action (docs/how-to/explain-failover.md). Both `proconsul explain` and the web UI
+ * display the result. This module only reads the store and performs no other I/O. */
 
 #include "server/state/journal.h"
 
-enum { EXPLAIN_EVENTS_MAX = 200 }; /* events in one explanation; older events are omitted */
+/* maximum number of events in one explanation; older events are omitted */
+enum { EXPLAIN_EVENTS_MAX = 200 };
 
 struct explain_question {
     enum journal_field target; /* type of `name`: JOURNAL_KEY, JOURNAL_NODE or JOURNAL_SERVICE */
     struct slice name;
-    /* Entries that this caller may not read are neither shown nor used as evidence. */
+    /* Journal entries that this caller may not read are neither shown nor used to infer causes. */
     const struct caller *caller;
     uint64_t since_ms, now_ms; /* start of the time range and current time, in Unix milliseconds */
     enum caller_access key_access; /* access that the caller needs to see keys other than `name` */
@@ -35,8 +36,9 @@ void explain_free(void *inquiry);
 /* Appends the entry to `out` as a JSON object, omitting empty fields. Sets `out->failed` if out of
  * memory. */
 void explain_put_entry(struct buffer *out, const struct journal_entry *entry);
-/* Returns true if the given field of the entry equals `name`, truncated as the journal truncates
- * it. Keys are compared exactly, and other names case-insensitively. */
+/* Returns true if the given field of the entry equals `name`. The journal truncates long names, so
+ * `name` is truncated in the same way before the comparison. Keys are compared exactly, and other
+ * names case-insensitively. */
 bool explain_is_about(const struct journal_entry *entry, enum journal_field field,
                       struct slice name);
 

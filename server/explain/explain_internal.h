@@ -51,7 +51,8 @@ struct explain_case {
     struct explain_findings findings;
     struct journal_entry evidence[EXPLAIN_EVIDENCE_MAX]; /* the entries that `findings` names */
     struct journal_entry election; /* A leader was elected shortly before the entry. */
-    /* a server's report on the leaderless period that ended at the time of the entry */
+    /* A server's report about a period without a leader. That period ended at the time of
+     * `entry`. */
     struct journal_entry missed;
     bool sees_node; /* The caller may read the node, so no related entry was hidden by ACLs. */
 };

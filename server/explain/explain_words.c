@@ -175,8 +175,8 @@ static void say(struct buffer *out, const char *sentence, const struct journal_e
     }
 }
 
-/* Expands the template for `entry` and appends it to the open JSON array. Appends nothing if the
- * entry was not found or the expansion is empty. */
+/* Expands the template `sentence` for `entry` and appends the result to the open JSON array.
+ * Appends nothing if `entry` is zeroed (no such journal entry was found) or the result is empty. */
 static void put_line(struct buffer *out, const struct explain_case *found,
                      const struct journal_entry *entry, const char *sentence)
 {

@@ -26,7 +26,8 @@ enum {
      * expression. */
     FILTER_DEPTH_MAX = 64,
     FILTER_PIECES_MAX = 8, /* Maximum number of components in a filter selector. */
-    /* Maximum combined size, in steps, of a filter's compiled regular expressions (see regex.h). */
+    /* Maximum total number of instructions ("steps" in regex.h) in a filter's compiled regular
+     * expressions. */
     FILTER_STEPS_MAX = 1024,
 };
 

@@ -75,8 +75,9 @@ static bool value_matches(const struct filter_match *match, const json_t *value)
     return false;
 }
 
-/* Follows the selector from component `piece` onwards, starting at `object`, and evaluates the
- * comparison. The remaining path must not pass through a list. */
+/* Follows the remaining components of the selector, starting with component number `piece` in
+ * `object`, and evaluates the comparison on the value found. These components must not pass through
+ * a list. */
 static bool match_below(const struct filter_match *match, const json_t *object, size_t piece)
 {
     for (; piece < match->selector.count; piece++) {

@@ -55,8 +55,8 @@ struct filter_match {
     enum filter_comparison comparison;
     enum filter_type type;
     bool of_map; /* The selector includes a map key, which may be missing. */
-    /* Index of the component that names a list through which the selector passes, or selector.count
-     * if there is none. */
+    /* If the selector passes through a list, this is the index of the component that names the
+     * list. Otherwise it equals selector.count. */
     size_t list_piece;
     struct filter_selector selector;
     struct slice value;

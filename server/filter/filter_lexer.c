@@ -98,8 +98,8 @@ bool filter_parse_words(struct parser *parser, const char *const *words, bool cl
 
 static void text_put(struct parser *parser, char c)
 {
-    /* The buffer cannot overflow, because unquoting never lengthens a string and an index is longer
-     * than the dot that replaces it. */
+    /* The buffer cannot overflow, because the output is never longer than the input. Unquoting
+     * never lengthens a string, and ["key"] becomes the shorter .key. */
     assert(parser->filter->text_bytes < parser->in.size + 1);
     parser->filter->text[parser->filter->text_bytes++] = c;
 }

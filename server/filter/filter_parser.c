@@ -153,8 +153,8 @@ static bool coerce_int(struct slice text, int64_t *number, const char **fault)
     return fits;
 }
 
-/* Compiles the comparison's regular expression. The combined cost of all regular expressions in the
- * filter is limited, in addition to the cost of each. */
+/* Compiles the comparison's regular expression. Both the size of each compiled expression and the
+ * total size of all expressions in the filter are limited. */
 static void match_compile(struct parser *parser, struct filter_match *match)
 {
     struct errmsg err = {""};

@@ -20,7 +20,8 @@
 #define NS_PER_MS 1000000
 
 enum {
-    /* Time that a connection attempt gets before another server is dialed in parallel. */
+    /* If a connection attempt has not succeeded after this time, another server is dialed in
+     * parallel. */
     UPSTREAM_RACE_MS = 300,
     /* Initial delay before a failed server is tried again. It doubles with each failure. */
     UPSTREAM_RETRY_MS_MIN = 50,
@@ -36,8 +37,8 @@ enum {
     UPSTREAM_STEP_MS = 50,   /* Timer interval while requests wait or a server is being dialed. */
     UPSTREAM_IDLE_MS = 1000, /* Timer interval while there is no server but nothing is waiting. */
     UPSTREAM_READ_BYTES = 64 * 1024,
-    /* Maximum amount of unsent body data of an open-ended request. Beyond it, the sender must
-     * wait. */
+    /* Maximum amount of unsent data of a request whose body is streamed. Beyond this amount, the
+     * sender must wait. */
     UPSTREAM_SEND_BYTES_MAX = 128 * 1024,
 };
 
@@ -58,7 +59,7 @@ struct line {
     struct mux_conn *mux_conn;
     struct uuid server;
     bool up;
-    bool preferred; /* The connection replaces the current one once it is up. */
+    bool preferred; /* This connection replaces the current one as soon as it is established. */
 };
 
 enum exchange_state {
@@ -74,20 +75,23 @@ struct upstream_exchange {
     void *context;
     enum exchange_state state;
     bool repeatable, waits, open_ended;
-    /* `paused` is set by upstream_pause. `crowded` means that the caller must wait for on_room. */
+    /* `paused` is set by upstream_pause. `crowded` means that the caller must wait for the on_room
+     * callback before it sends more of the body. */
     bool paused, crowded;
     bool writing;
     bool closed; /* The caller has closed the exchange or has received on_end. */
     struct uuid server;
     unsigned tries;
-    uint64_t begin_ms;     /* The time from which the request's current ?wait is measured. */
+    uint64_t begin_ms;     /* The time from which the ?wait of a blocking query is measured. */
     uint64_t try_ms;       /* Time of the last attempt. */
     uint64_t give_up_ms;   /* Deadline for finding a server. */
     struct buffer request; /* The request, kept for a retry until the response starts. */
     size_t request_at;     /* Offset of the request line, after the client address. */
-    struct buffer more;    /* Body data of an open-ended request that is yet to be sent. */
+    struct buffer more;    /* Unsent data of a request whose body is streamed. */
     struct stream_write write;
-    struct stream stream; /* Must be last, because only a channel's part of it is allocated. */
+    /* Must be the last field. A yamux channel needs only the first part of struct stream, so the
+     * rest is not allocated. */
+    struct stream stream;
 };
 
 struct upstream {
@@ -146,8 +150,8 @@ static uint32_t upstream_random(uint32_t below)
     return random % below;
 }
 
-/* Picks a random server that is not in use, not being dialed and not in its retry delay. Returns
- * NULL if there is none. */
+/* Picks a random server to connect to. Skips servers that are in use, are being dialed, or are
+ * waiting for their retry delay to pass. Returns NULL if no server is left. */
 static struct upstream_peer *upstream_choose(struct upstream *upstream, uint64_t now_ms)
 {
     struct upstream_peer *chosen = NULL;
@@ -416,8 +420,9 @@ static uv_buf_t exchange_on_alloc(struct stream *stream)
     return uv_buf_init(upstream_input, sizeof(upstream_input));
 }
 
-/* Switches servers for later requests if the response is "No cluster leader". A server that has
- * found no leader for its whole hold time may be cut off from the others. */
+/* If the response is "No cluster leader", switches to another server for later requests. The server
+ * has waited for a leader for its whole rpc_hold_timeout, so it may be cut off from the other
+ * servers. */
 static void exchange_judge(struct upstream_exchange *exchange, struct slice answer)
 {
     static const struct slice text = SLICE_LITERAL("\r\n\r\nNo cluster leader");
@@ -482,8 +487,8 @@ static void exchange_write(struct upstream_exchange *exchange)
     exchange->writing = stream_write(&exchange->stream, &exchange->write, &all, 1) == 0;
 }
 
-/* Writes the buffered body data of an open-ended request, swapping its buffer with the one that was
- * sent. */
+/* Writes the buffered part of a streamed request body. The buffer whose write has completed is
+ * reused to collect the next part. */
 static void exchange_write_more(struct upstream_exchange *exchange)
 {
     const struct buffer sent = exchange->request;
@@ -522,7 +527,8 @@ static void exchange_start(struct upstream_exchange *exchange)
 
     if (line == NULL ||
         !mux_conn_open(line->mux_conn, &exchange->stream, &exchange_stream_handlers, exchange)) {
-        exchange->upstream->line = NULL; /* Any current connection is full, so dial a new one. */
+        /* If there is a current connection, it has no free channel, so dial a new one. */
+        exchange->upstream->line = NULL;
         exchange_wait(exchange);
         return;
     }
@@ -585,7 +591,8 @@ bool upstream_send(struct upstream_exchange *exchange, struct slice bytes)
 void upstream_hurry(struct upstream_exchange *exchange)
 {
     if (exchange->waits && exchange->state == EXCHANGE_SENT && !exchange->closed) {
-        exchange->begin_ms = 0; /* This leaves none of the ?wait for the retry. */
+        /* Treat the ?wait as used up, so that the retried query returns at once. */
+        exchange->begin_ms = 0;
         stream_close(&exchange->stream);
     }
 }
@@ -652,8 +659,8 @@ static void upstream_give_up(struct upstream *upstream, uint64_t now_ms)
     /* NOLINTEND(clang-analyzer-unix.Malloc) */
 }
 
-/* Closes the retired connections that have no requests left. Returns true if any connection other
- * than the current one remains. */
+/* Closes the connections that have been replaced and have no requests left. Returns true if any
+ * connection other than the current one remains. */
 static bool upstream_end_old(struct upstream *upstream)
 {
     struct line *next;
@@ -957,8 +964,9 @@ void upstream_set_servers(struct upstream *upstream, const struct upstream_serve
 
 void upstream_reconnect(struct upstream *upstream)
 {
-    /* An overdue ping means that the connection lost data in the outage. TCP doubles its
-     * retransmission delay with each loss, so it would stay blocked for seconds. */
+    /* Keep the connection unless the response to a ping is overdue. An overdue response means that
+     * packets were lost in the outage. TCP doubles its retransmission delay with each loss, so the
+     * connection would stay blocked for seconds. */
     if (upstream->line != NULL &&
         mux_conn_unanswered_ms(upstream->line->mux_conn) < UPSTREAM_RACE_MS) {
         return;

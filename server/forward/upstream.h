@@ -4,15 +4,17 @@
 /* Sends the requests of a client agent to the servers.
  *
  * The agent keeps one multiplexed connection to its current server, with one channel per request.
- * It switches to another server when that server fails, leaves or stops responding. The caller
- * supplies the list of servers, which comes from gossip.
+ * The agent switches to another server when the current one fails, leaves or stops responding. The
+ * caller supplies the list of servers, which comes from gossip.
  *
- * Without a server, a request waits for up to the hold time. A failed request is retried on the
- * next server if no part of the response has arrived, and if it is either safe to repeat or known
- * not to have been processed. Otherwise it fails with Consul's error text.
+ * If no server is available, a request waits for up to rpc_hold_timeout. A failed request is
+ * retried on the next server if both of these conditions hold:
+ * - No part of the response has arrived.
+ * - The request is safe to repeat, or is known not to have been processed.
+ * Otherwise the request fails with Consul's error text.
  *
- * All code runs on the event loop thread. No function in this header invokes a callback
- * directly. */
+ * All code runs on the event loop thread. No function in this header invokes a callback before it
+ * returns. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -29,8 +31,8 @@ enum {
     UPSTREAM_ANSWER_MS = 15 * 1000, /* Default timeout for the response to a call. */
     /* Default maximum size of the response to a client agent's own request. */
     UPSTREAM_ANSWER_BYTES_MAX = 16 * 1024 * 1024,
-    /* Minimum time that a blocking query waits for a server, which keeps its client from retrying
-     * in a busy loop. */
+    /* Minimum time that a blocking query waits for a server. This keeps the query's client from
+     * retrying in a busy loop. */
     UPSTREAM_HOLD_MS_MIN = 1000,
 };
 
@@ -67,13 +69,14 @@ void upstream_free(struct upstream *upstream);
  * closed immediately, and its requests are retried if that is safe. */
 void upstream_set_servers(struct upstream *upstream, const struct upstream_server *servers,
                           size_t count);
-/* Call this when the network is back after an outage. Unless the current connection is healthy,
- * it closes all connections and dials again without delay. Repeatable requests move to the new
- * connection; others that were already sent fail. */
+/* Call this function when the network is back after an outage. Unless the current connection is
+ * healthy, the function closes all connections and dials again without delay. Requests that are
+ * safe to repeat move to the new connection. Any other request that was already sent fails. */
 void upstream_reconnect(struct upstream *upstream);
-/* Sets the function that is called when a connection comes up while there is no current one. Unlike
- * a move for load balancing, this may follow an outage of any length, and the server may belong to
- * a rebuilt cluster. The function may start and cancel calls. NULL removes it. */
+/* Sets a callback that runs when the agent connects to a server after having had no connection. The
+ * callback does not run when the agent merely changes servers for load balancing. The outage may
+ * have lasted any length of time, and the server may belong to a rebuilt cluster. The callback may
+ * start and cancel calls. Pass NULL to remove the callback. */
 void upstream_watch(struct upstream *upstream, void (*on_connected)(void *context), void *context);
 /* Returns the name of the current server, or NULL if none is connected. The string is valid until
  * the next event loop iteration. */
@@ -89,7 +92,8 @@ struct upstream_handlers {
     /* The exchange has ended and must not be used again. `problem` is NULL if the response is
      * complete. Otherwise it says why the response is truncated or missing. */
     void (*on_end)(void *context, const char *problem);
-    /* More of the body of an open-ended request may be sent. Other requests can leave this NULL. */
+    /* Called when the caller may send more of a streamed (`open_ended`) request body. May be NULL
+     * for other requests. */
     void (*on_room)(void *context);
 };
 
@@ -107,8 +111,8 @@ struct upstream_terms {
 struct upstream_exchange *upstream_open(struct upstream *upstream,
                                         const struct upstream_terms *terms, struct buffer *request,
                                         const struct upstream_handlers *handlers, void *context);
-/* Queues a copy of `bytes` as the next part of an open-ended request. Returns false if the caller
- * should wait for on_room before it sends more. */
+/* Queues a copy of `bytes` as the next part of a streamed (`open_ended`) request body. Returns
+ * false if the caller should wait for on_room before it sends more. */
 bool upstream_send(struct upstream_exchange *exchange, struct slice bytes);
 /* Makes a blocking query return its current result soon, by resending it with a minimal ?wait. Has
  * no effect on other requests. */
@@ -117,15 +121,17 @@ void upstream_hurry(struct upstream_exchange *exchange);
 void upstream_pause(struct upstream_exchange *exchange);
 /* Resumes delivering the response after upstream_pause. */
 void upstream_resume(struct upstream_exchange *exchange);
-/* Returns the name of the server that the request was last sent to, or NULL if there is none or it
- * is no longer listed. The string is valid until the next event loop iteration. */
+/* Returns the name of the server to which the request was last sent. Returns NULL if the request
+ * has not been sent, or if that server is no longer listed. The string is valid until the next
+ * event loop iteration. */
 const char *upstream_exchange_server(const struct upstream_exchange *exchange);
 /* Abandons and frees the exchange without calling on_end. */
 void upstream_close(struct upstream_exchange *exchange);
 
 /* --- the agent's own requests --- */
 
-/* A request for upstream_call. Its data is borrowed only during that call. */
+/* A request for upstream_call(). The request's data is borrowed only until that function
+ * returns. */
 struct upstream_request {
     const char *method;
     struct slice target; /* Path and query, already URL-encoded. */
@@ -135,7 +141,8 @@ struct upstream_request {
     /* Timeout for the response, or 0 for UPSTREAM_ANSWER_MS. For a blocking query, use its ?wait
      * plus one sixteenth plus a few seconds. */
     uint64_t answer_ms;
-    /* A larger response fails the call. 0 selects UPSTREAM_ANSWER_BYTES_MAX. */
+    /* Maximum size of the response. The call fails if the response is larger. 0 selects
+     * UPSTREAM_ANSWER_BYTES_MAX. */
     size_t answer_bytes_max;
     /* The request is safe to execute twice, so it is retried if the server fails. GET requests are
      * retried unless `once` is set. */

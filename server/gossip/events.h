@@ -17,7 +17,7 @@
 
 struct pool;
 
-enum { EVENTS_KEPT_MAX = 256 /* User events remembered, as in Consul. */ };
+enum { EVENTS_KEPT_MAX = 256 /* Maximum number of user events remembered, as in Consul. */ };
 
 /* A user event. An empty slice may have NULL as its `data`. */
 struct event {
@@ -44,9 +44,9 @@ struct events *events_new(const struct events_handlers *handlers);
 /* Frees the list and all of the events that are stored in it. Accepts NULL. */
 void events_free(struct events *events);
 
-/* Sends an event to all members. This member receives it through events_receive() like the others,
- * and only that copy has its `ltime` set. Returns NULL on success, or a static error text (Serf's
- * if the event is too large). */
+/* Sends an event to all members. Like every other member, this member receives the event through
+ * events_receive(). Only the received copy has its `ltime` set. Returns NULL on success, or a
+ * static error text. If the event is too large, the text is the same as Serf's. */
 const char *events_fire(struct pool *pool, const struct event *event);
 /* Stores a copy of a GOSSIP_EVENT_USER and calls on_event. The input is untrusted. The event is
  * ignored if it is not a valid Consul user event, is a remote execution request, does not apply to

@@ -169,8 +169,9 @@ static bool is_replaced_by(const struct entry *entry, const struct entry *other)
     if (alive != is_alive(&other->member)) {
         return !alive;
     }
-    /* If two live members at different addresses share an id, the later one is a clone and stays
-     * hidden. In all other cases the most recent member replaces the earlier ones. */
+    /* If two live members at different addresses have the same node id, the one that appeared later
+     * is a clone and stays hidden. In all other cases the most recent member replaces the earlier
+     * ones. */
     return alive && !key_equal(&entry->member, &other->member, MEMBER_INDEX_ADDRESS)
                ? other->since < entry->since
                : other->since > entry->since;

@@ -24,8 +24,8 @@ struct entry {
     /* Gossip has forgotten the member. The code that removes the entry from the list of changes
      * must free it. */
     bool gone;
-    /* The member is a server of another cluster. It joined before both sides knew their cluster
-     * ids. */
+    /* The member is a server of another cluster. It was able to join because one of the two
+     * clusters had no id yet. */
     bool foreign;
     bool was_alive; /* The member has been alive at some time. */
     /* Value of member_index.turns when the member last became alive or changed its id or
@@ -63,7 +63,7 @@ struct entry *member_index_find(const struct member_index *member_index, struct 
 const struct member *member_index_find_id(const struct member_index *member_index,
                                           const struct uuid *id);
 /* Adds a hidden entry with this name and returns it. The index owns the entry. Returns NULL if the
- * name is too long or memory runs out; the caller can try again when the member next announces
+ * name is too long or memory runs out. The caller can then try again when the member next announces
  * itself. */
 struct entry *member_index_add(struct member_index *member_index, struct slice name);
 /* Removes an entry, marks it as `gone` and puts it on the list of changes. Entries that it was

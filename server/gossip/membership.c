@@ -20,9 +20,9 @@
 
 #define LOG_MODULE "agent.server.membership"
 
-/* Only Proconsul servers have this tag. Its value is the cluster id, or CLUSTER_NONE until the
- * server has one. The tag distinguishes them from Consul servers, which speak a different protocol
- * on the server port. */
+/* Only Proconsul servers have this gossip tag. Its value is the cluster id, or CLUSTER_NONE until
+ * the server has an id. The tag distinguishes Proconsul servers from Consul servers, which speak a
+ * different protocol on the server port. */
 #define CLUSTER_TAG "cluster"
 #define CLUSTER_NONE "new"
 
@@ -31,7 +31,8 @@ enum {
     TAGS_MAX = 16,
     /* Maximum number of networks in serf_lan_allowed_cidrs. */
     NETWORKS_MAX = 64,
-    FLAP_MS = 60 * 1000,     /* As in Serf, a member that returns within this time has flapped. */
+    /* As in Serf, a failed member that returns within this time counts as flapping. */
+    FLAP_MS = 60 * 1000,
     REMEMBER_MS = 10 * 1000, /* minimum interval between two writes of serf/local.snapshot */
 };
 
@@ -406,8 +407,8 @@ void membership_unsynced(struct membership *membership)
     self_set_synced(membership, false);
 }
 
-/* Marks this member as unsynced when it reconnects. This runs before the member refutes its own
- * failure, so the refutation already carries the tag. */
+/* Sets MEMBER_TAG_UNSYNCED on this member when it reconnects. This function runs before the member
+ * refutes its own failure, so the `alive` message that refutes it already carries the tag. */
 static void on_back(void *context)
 {
     struct membership *membership = context;

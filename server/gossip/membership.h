@@ -2,8 +2,9 @@
 #define SERVER_GOSSIP_MEMBERSHIP_H
 
 /* The members of this datacenter: its servers and client agents, their addresses, and whether they
- * are alive. A member is identified by its node id, and its name and address may change. If several
- * members share an id or an address, only one is visible, and a live member takes precedence. */
+ * are alive. A member is identified by its node id. Its name and address may change. If several
+ * members share an id or an address, only one of them is visible through this interface. A live
+ * member takes precedence in that case. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -26,8 +27,8 @@ enum member_status {
     MEMBER_FAILED = 4
 }; /* same values as in Serf */
 
-/* A tag that only Proconsul sets. It means that the member has not yet synced its services and
- * checks, so their state in the catalog may be out of date. */
+/* A gossip tag that only Proconsul sets. It means that the member has not yet synced its services
+ * and checks, so their state in the catalog may be out of date. */
 #define MEMBER_TAG_UNSYNCED "unsynced"
 
 /* A member of the datacenter. A pointer to it is valid until the next event loop iteration. */
@@ -36,7 +37,7 @@ struct member {
     char name[GOSSIP_NAME_BYTES_MAX + 1];
     char address[64]; /* IP address without the port */
     uint16_t serf_port;
-    uint16_t server_port; /* 0 for a client agent or a server that runs Consul */
+    uint16_t server_port; /* 0 if the member is a client agent or a Consul server */
     enum member_status status;
     bool self;
     uint64_t changed_ms;       /* uv_now() at the last change of status */
@@ -103,9 +104,9 @@ struct membership_options {
  * be opened. */
 int membership_new(const struct membership_options *options, struct membership **out,
                    struct errmsg *err);
-/* Starts a graceful leave. Without one, other members mark this member as failed after it exits.
- * done(context) is called on the event loop when the leave has been broadcast, within 13 s. It is
- * not called after membership_free(). */
+/* Starts a graceful leave. If this member exits without leaving, other members mark it as failed.
+ * done(context) is called on the event loop when the leave has been broadcast, within 13 s. `done`
+ * is not called after membership_free(). */
 void membership_leave(struct membership *membership, void (*done)(void *context), void *context);
 /* Stops gossip without leaving and frees the membership. The event loop must run again to release
  * all memory. Accepts NULL. */
@@ -113,8 +114,8 @@ void membership_free(struct membership *membership);
 
 /* Returns the number of visible members, including this one and those that have failed or left. */
 size_t membership_count(const struct membership *membership);
-/* Returns the number of positions before the first client agent. The count always includes this
- * member, even if it is a client. */
+/* Returns the number of leading positions in membership_at() that hold this member and the servers.
+ * This member is always counted, even if it is a client agent. */
 size_t membership_server_count(const struct membership *membership);
 /* Returns the member at `position`, which must be less than membership_count(). This member is at
  * 0, followed by the servers and then the clients. Any change to the members can change their

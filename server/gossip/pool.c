@@ -39,7 +39,7 @@ struct join {
     uv_getaddrinfo_t resolve;
     char address[256];
     size_t waiting; /* number of exchanges in progress */
-    /* Do not log a failure, because the address is a saved one and may be long obsolete. */
+    /* Do not log a failure. The address was saved by an earlier run and may be long obsolete. */
     bool quiet;
     bool joined;
     struct errmsg failure;
@@ -64,8 +64,9 @@ struct pool {
     uv_udp_t udp;
     uv_timer_t timer;
     struct stream_listener listener;
-    struct sockaddr_storage source; /* connections leave from the same address as datagrams */
-    size_t handles;                 /* number of open handles and pending name lookups */
+    /* source address of outgoing TCP connections; the same as for datagrams */
+    struct sockaddr_storage source;
+    size_t handles; /* number of open handles and pending name lookups */
     bool closing;
     LIST_HEAD(exchanges, exchange) exchanges;
     size_t exchange_count;
@@ -129,8 +130,8 @@ static void pool_release(struct pool *pool)
     }
 }
 
-/* Returns whether a message last logged at `*last_us` (0 for never) may be logged again. If so,
- * updates `*last_us`. */
+/* Rate-limits a log message. `*last_us` is the time when the message was last logged, or 0 for
+ * never. If the message may be logged again, updates `*last_us` and returns true. */
 static bool is_time_again(uint64_t *last_us)
 {
     const uint64_t now_us = pool_now_us();
@@ -417,10 +418,10 @@ static void join_finish(struct join *join)
     free(join);
 }
 
-/* Returns whether joining through `address` is unnecessary because a live member has that address.
- * This member counts too, because the configured list often includes its own address. Until a join
- * has succeeded, other members do not count: we may know one from an incoming message without
- * having its full state. */
+/* Returns whether a live member has this address, in which case there is no need to join through
+ * it. This member's own address counts too, because the configured list often includes it. Other
+ * members count only after a join has succeeded. Before that, we may know a member from an incoming
+ * message without having received its full state. */
 static bool pool_has_address(const struct pool *pool, const struct gossip_address *address)
 {
     if (!pool->joined) {

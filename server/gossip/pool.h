@@ -38,15 +38,16 @@ struct pool_options {
     const char *const *known; /* "ip:port" of former members, tried while this member is alone */
     size_t known_count;
     uint32_t join_interval_ms; /* retry_interval, or 0 for POOL_JOIN_MS */
-    /* retry_max: the number of intervals to wait for another member, or 0 for no limit. */
+    /* retry_max: how many join intervals this member waits to find another member, or 0 for no
+     * limit. */
     uint32_t join_attempts_max;
     /* Called once if this member is still alone after join_attempts_max intervals. May be NULL if
      * join_attempts_max is 0. */
     void (*on_alone)(void *context);
     void (*on_event)(void *context, const struct gossip_event *event);
-    /* Called when a message arrives after POOL_SILENCE_MS of silence, which means that this member
-     * was cut off or stalled. It runs before the core processes the message, and it may modify the
-     * core. May be NULL. */
+    /* Called when a message arrives after POOL_SILENCE_MS of silence. Such a silence means that
+     * this member was cut off or stalled. The callback runs before the gossip core processes the
+     * message, and may modify the core. May be NULL. */
     void (*on_back)(void *context);
     /* See gossip_callbacks.refuse. */
     const char *(*refuse)(void *context, const struct gossip_member *newcomer);
@@ -70,9 +71,9 @@ uint64_t pool_now_us(void);
 void pool_wake(struct pool *pool);
 
 /* Joins the pool through `address` ("host" or "host:port"), which is borrowed for the call. `done`
- * is called once: with NULL if any of the host's IP addresses accepted the join, or otherwise with
- * the last error, which is valid only during the callback. If the address is invalid or the lookup
- * cannot start, `done` is called before this function returns. */
+ * is called once. Its `failure` argument is NULL if any of the host's IP addresses accepted the
+ * join. Otherwise it is the last error, and is valid only during the callback. If the address is
+ * invalid or the lookup cannot start, `done` is called before this function returns. */
 void pool_join(struct pool *pool, const char *address,
                void (*done)(void *context, const char *failure), void *context);
 

@@ -55,8 +55,8 @@ static int file_load(const struct serf_dir *dir, enum serf_file file, size_t byt
     return error;
 }
 
-/* Returns the address in a line "alive: NAME IP:PORT". It follows the last space, because the name
- * may contain spaces. */
+/* Returns the address in a line of the form "alive: NAME IP:PORT". The name may contain spaces, so
+ * the address is taken from after the last space. */
 static struct slice line_address(struct slice line)
 {
     const char *blank = line.size == 0 ? NULL : memrchr(line.data, ' ', line.size);

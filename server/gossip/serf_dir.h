@@ -30,16 +30,16 @@ int serf_dir_new(uv_loop_t *loop, const char *data_dir, struct serf_dir **out, s
 /* Frees the handle once all pending writes have finished. Accepts NULL. */
 void serf_dir_free(struct serf_dir *dir);
 
-/* Reads local.snapshot, appends the members' addresses to `out` as NUL-terminated "ip:port"
- * strings, and returns their number. Addresses saved before a graceful leave are omitted unless
- * `after_leave` (rejoin_after_leave) is set. Stores the Lamport time of the next user event in
- * `event_clock` if the file records it. Never fails: it skips invalid lines and treats an
- * unreadable file as empty. */
+/* Reads local.snapshot and appends the members' addresses to `out` as NUL-terminated "ip:port"
+ * strings. Returns the number of addresses. Addresses saved before a graceful leave are omitted
+ * unless `after_leave` (rejoin_after_leave) is set. If the file records the Lamport time of user
+ * events, stores the time of the next event in `event_clock`. Never fails: invalid lines are
+ * skipped, and an unreadable file counts as empty. */
 size_t serf_dir_read_members(const struct serf_dir *dir, bool after_leave, struct buffer *out,
                              uint64_t *event_clock);
-/* Reads local.keyring into `out`, which is left empty if the file does not exist. Returns 0 on
- * success. Returns -1 and fills `err` if the file is unreadable or invalid, because the agent
- * cannot reach any member without the right key. */
+/* Reads local.keyring into `out`. If the file does not exist, `out` is left empty. Returns 0 on
+ * success. Returns -1 and fills `err` if the file is unreadable or invalid. That is an error
+ * because the agent cannot reach any member without the right key. */
 int serf_dir_read_keys(const struct serf_dir *dir, struct gossip_keyring *out, struct errmsg *err);
 
 /* Replaces a file in the background. Takes over the memory of `content` and leaves the buffer

@@ -53,14 +53,15 @@ enum http_method {
 enum {
     /* Maximum length of a request target (path and query). */
     HTTP_TARGET_BYTES_MAX = 64 * 1024,
-    /* Space allowed for header fields. The request line and the headers together may take this much
-     * plus HTTP_TARGET_BYTES_MAX. */
+    /* Maximum size of the header fields. The limit that is enforced applies to the request line and
+     * the headers together, and is this value plus HTTP_TARGET_BYTES_MAX. */
     HTTP_HEADERS_BYTES_MAX = 64 * 1024,
     /* Maximum number of header fields in a request. */
     HTTP_HEADERS_COUNT_MAX = 256,
     /* Maximum number of query parameters in a request. */
     HTTP_PARAMS_MAX = 64,
-    HTTP_WATCHES_MAX = 3, /* Maximum number of store topics that one blocking query can watch. */
+    /* Maximum number of keys or key prefixes in the store that one blocking query can watch. */
+    HTTP_WATCHES_MAX = 3,
     /* Approximate number of bytes of a listing that are encoded in one step. */
     HTTP_PIECE_BYTES = 256 * 1024,
     /* Maximum size of a response that is built as a whole, such as a snapshot or a session list. */
@@ -71,9 +72,9 @@ typedef void (*http_handler)(struct http_request *request);
 
 /* Selects which code checks the ACL permissions (caller_may) for an endpoint. */
 enum http_judge {
-    /* The server checks before it calls the handler. GET needs read access to the route's resource,
-     * and other methods need write access. The resource name is request->rest, or this agent's node
-     * name for RESOURCE_AGENT. */
+    /* The HTTP server checks the permissions before it calls the handler. GET needs read access to
+     * the route's resource, and other methods need write access. The resource name is
+     * request->rest, or this agent's node name for RESOURCE_AGENT. */
     HTTP_JUDGE_ROUTE,
     /* The handler checks each name that it accesses; http_write_start does this for commands. The
      * server only rejects unknown tokens. */
@@ -91,10 +92,11 @@ struct http_route {
     enum caller_resource resource; /* The ACL resource that the endpoint reads or writes. */
     enum http_judge judge;
     http_handler handler;
-    /* Returns true if an object with this name exists. Consul redirects a path that has an empty or
-     * dot segment to the cleaned path, so an object with a name like "http://host/" can never be
-     * requested by name. Proconsul serves such a path if the object exists, and redirects it
-     * otherwise. If this member is NULL, such paths are always redirected. */
+    /* Returns true if an object with this name exists. This callback decides how to treat a path
+     * with an empty or dot segment. Consul always redirects such a path to its cleaned form, so an
+     * object with a name like "http://host/" can never be requested by name. Proconsul serves the
+     * path if the object exists, and redirects it otherwise. If this callback is NULL, such paths
+     * are always redirected. */
     bool (*exists)(const struct http_request *request, enum caller_resource resource,
                    struct slice name);
     /* Optional check that runs before the body is read, so that a client need not send a body for a
@@ -103,7 +105,8 @@ struct http_route {
     /* Returns the maximum body size. If NULL, the default applies (1 MiB unless `spooled` is
      * set). */
     uint64_t (*body_bytes_max)(const struct http_request *request);
-    /* The Consul option that sets that maximum, named in the 413 response. May be NULL. */
+    /* The Consul option that sets the maximum body size. The 413 response names this option. May be
+     * NULL. */
     const char *body_option;
     bool deletes_body; /* DELETE requests to this endpoint have a body. */
     /* The body may be too large for memory and is written to a file. See http_spool_take. */
@@ -116,9 +119,9 @@ struct http_route {
     bool relayed;
 };
 
-/* The routes that a client agent lists first in http_options.routes. They forward every request
- * that no other table matches with a longer path to a server, through http_options.upstream. The
- * server's response is returned unchanged. */
+/* The route table that a client agent lists first in http_options.routes. Its routes forward
+ * requests to a server through http_options.upstream, and return the server's response unchanged. A
+ * request is not forwarded if another table has a longer matching path. */
 extern const struct http_route http_relay_routes[];
 
 /* The limits that a configuration reload can change. */
@@ -183,10 +186,10 @@ int http_server_new(const struct http_options *options, struct http_server **out
  * address of the original client. It is handled like any other request, except that agent-local
  * endpoints return 404. `port` is borrowed until http_server_drain. Cannot fail. */
 void http_server_serve_agents(struct http_server *http, struct port *port);
-/* A protocol adapter translates another protocol on the server port to HTTP and back. Its calls
- * therefore get the same validation, ACL checks, limits and timeouts as HTTP requests. Each
- * connection or channel has its own `state`, which starts zeroed. If a callback returns false, that
- * connection or channel is closed. */
+/* A protocol adapter translates another protocol on the server port, such as Consul's RPC, to HTTP
+ * and back. Calls in that protocol therefore get the same validation, ACL checks, limits and
+ * timeouts as HTTP requests. Each connection or channel has its own `state`, which starts zeroed.
+ * If a callback returns false, that connection or channel is closed. */
 struct http_adapter {
     bool multiplexed; /* The connection uses yamux, and each channel carries the protocol. */
     size_t state_bytes;
@@ -205,7 +208,8 @@ struct http_adapter {
 void http_server_take(struct http_server *http, struct stream *stream,
                       const struct http_adapter *adapter, void *context);
 /* Returns true if the request was translated from an RPC call of a Consul agent. Such an agent has
- * already applied its defaults, and expects nil and empty lists to be returned as it sent them. */
+ * already applied its defaults. It also expects responses to preserve the difference between a nil
+ * list and an empty list. */
 bool http_is_call(const struct http_request *request);
 
 /* Returns the node name of the agent that forwarded the request, or NULL if the request arrived on
@@ -258,9 +262,9 @@ struct http_request {
     /* Set by the session handler when it rejects a TTL. It stays set for later requests on the same
      * connection. */
     bool session_ttl_refused;
-    /* The handler sets this flag while it waits for an event that may take a long time. A
-     * half-close by the client then cancels the request. Without the flag, the client still gets
-     * its response. */
+    /* The handler sets this flag while it waits for an event that may take a long time. While the
+     * flag is set, a half-close by the client cancels the request. Otherwise a client that
+     * half-closes still gets its response. */
     bool sleeps;
     bool cancelled;
 
@@ -278,10 +282,10 @@ bool http_has_param(const struct http_request *request, const char *name);
 /* Returns the value of the first query parameter with this name, or an empty slice if there is
  * none. The slice is valid until the response is sent. */
 struct slice http_param_value(const struct http_request *request, const char *name);
-/* Returns the value of a request header, or an empty slice if it is missing. The name is
+/* Returns the value of a request header, or an empty slice if the header is missing. The name is
  * case-insensitive. The slice is borrowed from the connection. A blocking query frees its headers
- * and body when it starts to wait, so they are not available to later calls of its `run`
- * function. */
+ * and body when it starts to wait. They are therefore not available when http_read_spec.run is
+ * called again after the wait. */
 struct slice http_header(const struct http_request *request, const char *name);
 
 /* Appends all query parameters to `out`, sorted by name and escaped as by Go's
@@ -324,9 +328,10 @@ void http_reply_denied(struct http_request *request);
 /* Checks a permission with caller_may. If it is denied, responds with 403 and returns false. */
 bool http_may(struct http_request *request, enum caller_resource resource, struct slice name,
               enum caller_access access);
-/* Refreshes request->caller and repeats the ACL check that route->judge selects. Use it after a
- * request has waited, because its token may have changed. If the check fails, sends an error
- * response and returns false. http_read_start does this before each run. */
+/* Refreshes request->caller and repeats the route's ACL check (see route->judge). Call this
+ * function after a request has waited, because the token's permissions may have changed. If the
+ * check fails, sends an error response and returns false. http_read_start calls this function each
+ * time before it reads the store. */
 bool http_judge_again(struct http_request *request);
 
 /* --- responses --- */
@@ -377,7 +382,8 @@ json_t *http_body_json(struct http_request *request, const char *error_prefix);
 /* --- reads --- */
 
 /* The result of a read. http_read_spec.run fills it inside a read transaction, once the local store
- * is fresh enough. For a blocking query, `run` is called again after each change. */
+ * is current enough for the request's consistency mode. For a blocking query, `run` is called again
+ * after each change. */
 struct http_read_result {
     struct buffer body;       /* The response body. It is cleared before each run. */
     int status;               /* 200, 404 (the body is not sent) or an error status. */
@@ -389,20 +395,23 @@ struct http_read_result {
 /* The progress of a listing that may be long and is therefore read in chunks. All members except
  * `out` start zeroed. Free it with http_piece_deinit. */
 struct http_piece {
-    struct buffer *out; /* Receives the output. NULL if only the index is needed. */
+    struct buffer *out; /* Receives the output. NULL if the read only computes X-Consul-Index. */
     struct buffer last; /* The last key that was read. */
     struct buffer name; /* The last name that was listed. */
     bool begun;         /* At least one entry has been read or listed. */
     bool done;          /* The read is complete. */
     /* Set together with `done` if there is nothing to list. The status is then 404. */
     bool missing;
-    bool listed;  /* All entries have been listed, but more must be read to compute the index. */
-    bool indexed; /* Later chunks need not compute the index, because it is known or not needed. */
+    /* All entries have been listed, but more must be read to compute X-Consul-Index. */
+    bool listed;
+    /* Later chunks need not compute X-Consul-Index, because it is known or not needed. */
+    bool indexed;
     uint64_t index; /* The index of the data that has been read so far. */
     void *state;    /* State that the handler keeps between chunks. on_free releases it. */
     void (*on_free)(void *state);
 };
-/* Frees everything that `piece` owns, which excludes `out`, and zeroes it. */
+/* Frees everything that `piece` owns and zeroes the struct. `piece->out` is not owned and is not
+ * freed. */
 void http_piece_deinit(struct http_piece *piece);
 
 enum http_read_flags {
@@ -436,14 +445,16 @@ struct http_read_spec {
                struct http_read_result *result);
 };
 
-/* Serves a read request and sends its response. It parses the common parameters (index, wait,
- * stale, consistent, cached, max_stale, dc and Cache-Control) and reports errors in them as Consul
- * does. It then waits until the store satisfies the consistency mode, runs `spec`, and blocks if
- * the client asked for that. `spec` is copied. */
+/* Serves a read request and sends its response. `spec` is copied. The function parses the common
+ * parameters (index, wait, stale, consistent, cached, max_stale, dc and Cache-Control) and reports
+ * invalid ones as Consul does. It then waits until the store satisfies the consistency mode, and
+ * runs `spec`. If the request is a blocking query, the response is delayed until the result changes
+ * or the wait time expires. */
 void http_read_start(struct http_request *request, const struct http_read_spec *spec);
 
-/* The next functions run single checks of http_read_start, for handlers that validate their own
- * parameters in between. Each sends an error response and returns false if its check fails. */
+/* Each of the following functions runs one of the checks that http_read_start makes. They are for
+ * handlers that must validate their own parameters between those checks. Each function sends an
+ * error response and returns false if its check fails. */
 /* Parses the consistency mode, Cache-Control, ?wait and ?index, in Consul's order. Responds with
  * 400 and returns false if one of them is invalid. */
 bool http_parse_common(struct http_request *request);
@@ -481,8 +492,9 @@ void http_read_cache_header(struct http_request *request);
 /* Returns an empty buffer for encoding a command. The server owns the buffer, and the handler may
  * use it until it returns. */
 struct buffer *http_command(struct http_request *request);
-/* Returns a journal entry that identifies the sender of the request by address, agent and token
- * accessor. Its texts are borrowed, and are valid until the next call or the end of the request. */
+/* Returns a journal entry that is filled in with the request's sender: the client's address, the
+ * forwarding agent and the token's accessor ID. The strings in the entry are borrowed. They are
+ * valid until the next call or the end of the request. */
 struct journal_entry http_evidence(const struct http_request *request);
 /* Checks with command_authorize that the caller may run `command`. If not, responds with 403 (or
  * with 500 if the check itself fails) and returns false. */
@@ -522,22 +534,24 @@ void http_follow_end(struct http_follow *follow);
 
 /* --- bodies in files, for snapshots --- */
 
-/* Takes ownership of the body of a request to a `spooled` route. The handler may read the file on a
- * worker thread. It must call http_spool_free, which lets another client upload a body. */
+/* Takes ownership of the file that holds the request body. The route must have `spooled` set. The
+ * handler may read the file on a worker thread. The handler must call http_spool_free afterwards,
+ * so that another client can upload a body. */
 struct http_spool *http_spool_take(struct http_request *request);
 /* Returns the file descriptor of the spooled body. The spool still owns it. */
 int http_spool_fd(const struct http_spool *spool);
 /* Closes the spool's file without freeing the spool. It may block, so call it on a worker
  * thread. */
 void http_spool_shut(struct http_spool *spool);
-/* Closes the file, frees the spool and releases its upload slot. Accepts NULL. */
+/* Closes the file and frees the spool. The upload then no longer counts against the limit on
+ * concurrent uploads. Accepts NULL. */
 void http_spool_free(struct http_spool *spool);
 
-/* Reserves one of the HTTP_SAVES_MAX slots for creating a response file. If no slot is available,
- * responds with 503 and returns false. */
+/* At most HTTP_SAVES_MAX response files may be created or sent at the same time. This function
+ * reserves one of these slots. If none is available, responds with 503 and returns false. */
 bool http_save_admit(struct http_request *request);
-/* Releases the slot from http_save_admit. Call it once the file has been created; http_reply_file
- * takes its own slot while it sends the file. */
+/* Releases the reservation made by http_save_admit. Call this function once the file has been
+ * created. http_reply_file makes its own reservation while it sends the file. */
 void http_save_release(struct http_request *request);
 /* Responds with 200 and the first `bytes` bytes of a file. Takes ownership of `fd`. `meta` may be
  * NULL. Responds with 500 instead if memory runs out. */

@@ -14,7 +14,9 @@
 #include "server/http/http_internal.h"
 
 enum {
-    TOKEN_WAYS = 4, /* Number of slots in http->tokens that can hold a given secret. */
+    /* Associativity of the token cache: the number of slots in http->tokens in which a given secret
+     * can be stored. */
+    TOKEN_WAYS = 4,
     /* Timeout for refreshing a token when the cached permissions can still be used. */
     TOKEN_RENEWAL_MS = 1000,
 };
@@ -114,9 +116,9 @@ static void tokens_drop_all(struct http_server *http)
     }
 }
 
-/* Flushes the cache after an ACL change. It also ends the blocking queries on agent-only endpoints,
- * because the DNS data of client agents was filtered with the old permissions and must be read
- * again. */
+/* Flushes the token cache after an ACL change. Also ends the blocking queries on the endpoints that
+ * serve only client agents. Those agents hold DNS data that was filtered with the old permissions,
+ * and must read it again. */
 static void tokens_on_change(struct watch *watch)
 {
     struct http_server *http =
@@ -165,8 +167,9 @@ void http_acl_release(struct http_request *request)
     request_use(request, NULL);
 }
 
-/* Gives the request a new token with `rights`, which may be NULL, and takes ownership of them. If
- * `keep` is true, also updates the cache. If memory runs out, the caller is treated as unknown. */
+/* Gives the request a new token with the permissions `rights`, and takes ownership of `rights`.
+ * NULL means that the secret is unknown. If `keep` is true, also updates the token cache. If memory
+ * runs out, the request's token is treated as unknown. */
 static void request_grant(struct http_request *request, struct slice secret, struct rights *rights,
                           bool keep)
 {
@@ -322,8 +325,8 @@ bool http_judge_again(struct http_request *request)
     if (request->caller.unrestricted) {
         return true;
     }
-    /* Permissions created by down_policy have no accessor. They stay in effect for the whole
-     * request. */
+    /* Permissions that acl.down_policy granted have no accessor ID. They stay in effect for the
+     * whole request. */
     if (token == NULL || token->kept ||
         (token->rights != NULL && token->rights->accessor.size == 0)) {
         request_use(request, token); /* This checks again whether the token has expired. */
@@ -378,9 +381,9 @@ static bool leader_is_optional(const struct http_request *request)
     return http_is_local(request->path) || http_has_param(request, "stale");
 }
 
-/* Returns true if the store must catch up with the leader before the request is authorized. That is
- * necessary before a denial, and before a write whose required permissions depend on the data that
- * it replaces. */
+/* Returns true if the store must catch up with the leader before the request is authorized.
+ * Catching up is necessary in two cases: before a request is denied, and before a write whose
+ * required permissions depend on the data that the write replaces. */
 static bool leader_is_needed(const struct http_request *request)
 {
     const bool writes = request->method != HTTP_METHOD_GET && !http_is_local(request->path);

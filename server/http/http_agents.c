@@ -22,7 +22,8 @@
 
 enum {
     AGENTS_TICK_MS = 1000,
-    /* Seconds without a leader before agents are sent away. An election takes less. */
+    /* After this many seconds without a leader, client agents are told to use another server. A
+     * normal election takes less time. */
     AGENTS_LEADERLESS_S = 3,
     /* Time for which a write to a follower's log may hang before agents are sent away. */
     AGENTS_DISK_WAIT_MS = 3000,
@@ -259,8 +260,8 @@ static void agents_take(void *context, struct stream *stream)
     http_server_take(context, stream, NULL, NULL);
 }
 
-/* Tells Proconsul agents to use another server. Consul agents are skipped because they would just
- * reconnect; their protocol redirects them with an error response instead. */
+/* Tells Proconsul agents to use another server. Consul agents are skipped, because they would just
+ * reconnect. A Consul agent changes servers only after an error response. */
 static void agents_go_away(struct http_server *http)
 {
     struct http_agent *agent;
@@ -273,8 +274,8 @@ static void agents_go_away(struct http_server *http)
     }
 }
 
-/* Sends the agents to other servers, and closes their waiting requests so that they retry them
- * there. */
+/* Tells the client agents to use another server. Also closes their waiting requests, so that the
+ * agents retry those requests on the other server. */
 static void agents_dismiss(struct http_server *http)
 {
     struct http_conn *next;
@@ -322,7 +323,7 @@ void http_server_serve_agents(struct http_server *http, struct port *port)
     http->port = port;
     http->handles += 2;
     http->serves_agents = true;
-    /* Neither this call nor the start can fail. */
+    /* Neither initializing nor starting the timer can fail. */
     (void)uv_timer_init(http->loop, &http->agents_timer);
     http->agents_timer.data = http;
     (void)uv_timer_start(&http->agents_timer, agents_on_timer, AGENTS_TICK_MS, AGENTS_TICK_MS);

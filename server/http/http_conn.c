@@ -237,8 +237,8 @@ void http_body_unref(struct http_body *body)
     }
 }
 
-/* This closes only the write side and keeps reading for a short time. A full close with unread
- * input would reset the connection, and the client could lose the response. */
+/* This function closes only the write side and keeps reading for a short time. A full close with
+ * unread input would reset the connection, and the client could lose the response. */
 /* Returns true if a client that waited for "100 Continue" may still send a small body. Consul keeps
  * such a connection open until the body arrives, although its response says "Connection: close". */
 static bool conn_may_get_body(const struct http_conn *conn)
@@ -281,7 +281,8 @@ void http_conn_resume(struct http_conn *conn)
     }
 }
 
-/* This also moves the contents of `ahead` to the end of `in`. */
+/* Besides discarding input, this function moves the pipelined bytes in conn->ahead to the end of
+ * conn->in. */
 void http_conn_shift(struct http_conn *conn, size_t cut)
 {
     assert(cut <= conn->in.size);
@@ -319,8 +320,8 @@ void http_conn_next(struct http_conn *conn)
         return;
     }
     if (conn->call != NULL && conn->stream.mux_conn != NULL) {
-        /* There is no idle timeout here, because a Consul agent would reuse the closed channel and
-         * its call would fail. */
+        /* Set no idle timeout. If the server closed an idle channel, a Consul agent would still
+         * reuse it, and the agent's call would fail. */
         conn->deadline_ms = UINT64_MAX;
     } else {
         http_conn_set_deadline(conn, HTTP_IDLE_TIMEOUT_MS);
@@ -457,8 +458,8 @@ static void conn_send(struct http_conn *conn, struct slice head, struct http_bod
         http_conn_close(conn);
         return;
     }
-    /* TLS may still have accepted bytes in its queue. Wait for them, because a close would lose
-     * them. */
+    /* With TLS, bytes that the write accepted may still be queued. Wait until they are sent,
+     * because closing the connection would lose them. */
     if ((size_t)rc == total &&
         (conn->stream.tls == NULL || stream_queue_bytes(&conn->stream) == 0)) {
         conn_sent(conn);
@@ -470,7 +471,8 @@ static void conn_send(struct http_conn *conn, struct slice head, struct http_bod
 void http_conn_send(struct http_conn *conn, struct slice head, struct http_body *body)
 {
     if (conn->state == HTTP_CONN_CLOSED) {
-        http_conn_maybe_free(conn); /* A closed connection was only kept for this response. */
+        /* If the connection is already closed, it was kept allocated only for this response. */
+        http_conn_maybe_free(conn);
     } else if (conn->call == NULL) {
         conn_send(conn, head, body);
     } else if ((body = http_call_say(conn, head, body)) != NULL) {

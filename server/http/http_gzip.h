@@ -34,13 +34,13 @@ struct http_gzip_pool {
 /* Frees the shared compressor. All incremental compressors must have been freed already. */
 void http_gzip_pool_deinit(struct http_gzip_pool *pool);
 
-/* Returns true if this Accept-Encoding value accepts gzip. Pass the first such header only, because
- * Consul ignores the others. As in Consul, the last "gzip" entry decides, and "*" and "x-gzip" do
- * not count.
+/* Returns true if this Accept-Encoding value accepts gzip. Pass only the first Accept-Encoding
+ * header, because Consul ignores the others. As in Consul, the last "gzip" entry decides, and "*"
+ * and "x-gzip" do not count.
  *
- * Unlike Consul, this returns false for every spelling of a zero weight ("Q=0", "q=0;x=1") and for
- * weights that RFC 9110 does not allow ("1e-3"). That is safe, because every client can read an
- * uncompressed response. */
+ * Unlike Consul, this function returns false for every spelling of a zero weight ("Q=0", "q=0;x=1")
+ * and for weights that RFC 9110 does not allow ("1e-3"). Returning false is always safe, because
+ * every client can read an uncompressed response. */
 bool http_gzip_accepted(struct slice value);
 
 /* Compresses `in` and appends it to `out` as one complete gzip stream. Returns false if memory runs

@@ -27,10 +27,10 @@ enum {
     /* Maximum number of snapshots that are being created or downloaded at the same time. Further
      * requests get a 503. */
     HTTP_SAVES_MAX = 4,
-    /* A snapshot transfer keeps its slot for this long, however slow it is. */
+    /* A snapshot upload or download is never aborted for slowness during this initial time. */
     HTTP_SLOT_GRACE_MS = 30 * 1000,
-    /* A snapshot transfer below this many bytes per second loses its slot if another client needs
-     * it. */
+    /* A snapshot transfer slower than this many bytes per second is aborted if the limit on
+     * concurrent transfers blocks another client. */
     HTTP_SLOT_RATE_BYTES = 64 * 1024,
     /* Maximum amount of pipelined input that is buffered while a request is being handled. */
     HTTP_PIPELINE_BYTES_MAX = 64 * 1024,
@@ -41,7 +41,8 @@ enum {
     HTTP_LINGER_BYTES_MAX = 4 * 1024 * 1024,
     /* Maximum size of a response body that is copied into the same buffer as its headers. */
     HTTP_COPY_BYTES_MAX = 16 * 1024,
-    /* A buffer for the path and parameters up to this size is reused for the next request. */
+    /* If the buffer for the path and parameters is no larger than this, it is reused for the next
+     * request. */
     HTTP_TEXT_KEEP_BYTES = 512,
     /* Maximum number of listening addresses, for HTTP and HTTPS together. */
     HTTP_LISTENERS_MAX = 16,
@@ -59,22 +60,26 @@ enum {
     HTTP_LINGER_TIMEOUT_MS = 2 * 1000,
     /* Transferring this many bytes restarts the body or write timeout. */
     HTTP_RATE_BYTES = 4 * 1024,
-    /* Time budget per event loop iteration for woken requests and listings, in microseconds. */
+    /* Time budget per event loop iteration for woken blocking queries and long listings, in
+     * microseconds. */
     HTTP_TURN_US_MAX = 2000,
-    /* Time budget for encoding a response that many woken requests share, in microseconds. */
+    /* Time budget for encoding a response that many woken blocking queries share, in
+     * microseconds. */
     HTTP_WOKEN_US_MAX = 10 * 1000,
     /* Maximum size of a listing that is buffered as a whole. A longer one is streamed. */
     HTTP_WHOLE_BYTES_MAX = 1024 * 1024,
-    /* Replaces HTTP_WHOLE_BYTES_MAX with ?pretty, because only a buffered listing can be
-     * indented. */
+    /* Used instead of HTTP_WHOLE_BYTES_MAX for requests with ?pretty, because only a buffered
+     * listing can be indented. */
     HTTP_PRETTY_BYTES_MAX = 16 * 1024 * 1024,
-    /* Maximum number of store snapshots that listings hold open. Further listings are queued. */
+    /* Maximum number of store snapshots (read transactions) that listings hold open. Further
+     * listings are queued. */
     HTTP_STREAMS_MAX = 32,
     /* A client that reads fewer bytes per second than this counts as stalled. */
     HTTP_STREAM_RATE_BYTES = 1024 * 1024,
     /* A listing gives up its store snapshot after its client has stalled for this long. */
     HTTP_STREAM_STALL_MS = 5000,
-    /* Replaces HTTP_STREAM_STALL_MS while other listings are queued for a snapshot. */
+    /* Used instead of HTTP_STREAM_STALL_MS while other listings are waiting for a store
+     * snapshot. */
     HTTP_STREAM_WANTED_MS = 1000,
     HTTP_STREAM_TICK_MS = 1000, /* Interval between checks for stalled clients. */
     /* Maximum size of a listing that is buffered for one stalled client. Beyond it, the connection
@@ -125,8 +130,10 @@ struct http_request_private {
     bool bad_query;        /* The query has a malformed escape or too many parameters. */
     bool gzip;             /* The client accepts gzip. */
     struct buffer headers; /* Complete header lines from http_add_header. */
-    size_t headers_before; /* Size of `headers` before the read first ran. */
-    char *text;            /* Storage for the parameter array and the decoded path and query. */
+    /* Size of `headers` before the first run of the read. Each later run truncates `headers` to
+     * this size. */
+    size_t headers_before;
+    char *text; /* Storage for the parameter array and the decoded path and query. */
     size_t text_bytes;
     uint64_t start_ns; /* Start time from uv_hrtime, or 0 if the request is not timed. */
     /* Reference to the request's token. NULL if ACLs are disabled or the secret is malformed. */
@@ -226,7 +233,8 @@ struct http_conn {
     size_t heap_at;       /* Index in the heap, or SIZE_MAX if the connection is not in it. */
     size_t write_queued;  /* Unsent bytes at the time when the write deadline was set. */
 
-    /* Must be last, because a channel allocates only STREAM_CHANNEL_BYTES for it. */
+    /* Must be the last field. For a yamux channel, only its first STREAM_CHANNEL_BYTES are
+     * allocated. */
     struct stream stream;
 };
 
@@ -234,7 +242,7 @@ struct http_conn {
 enum http_stream_state {
     HTTP_STREAM_QUEUED,  /* Waiting for a store snapshot. */
     HTTP_STREAM_COLLECT, /* Encoding into memory, in case the listing turns out to be short. */
-    HTTP_STREAM_INDEX,   /* The listing is long. Reading ahead to compute its index. */
+    HTTP_STREAM_INDEX,   /* The listing is long. Reading ahead to compute X-Consul-Index. */
     HTTP_STREAM_SEND,
 };
 
@@ -252,9 +260,10 @@ struct http_stream {
     unsigned stalled_ms;
     uint64_t copied_bytes;
     struct http_piece piece;
-    struct http_piece scout; /* Reads ahead of `piece` to compute the index. */
-    struct buffer body;      /* Encoded output that has not been sent yet. */
-    struct http_gzip *gzip;  /* Owned. NULL if the response is not compressed. */
+    /* A second cursor that reads ahead of `piece` to compute X-Consul-Index. */
+    struct http_piece scout;
+    struct buffer body;     /* Encoded output that has not been sent yet. */
+    struct http_gzip *gzip; /* Owned. NULL if the response is not compressed. */
     /* If set, a reference to a complete response body that replaces `body`. */
     struct http_body *whole;
     size_t taken;         /* Bytes of `body` or `whole` that have been compressed. */
@@ -266,8 +275,8 @@ TAILQ_HEAD(http_conn_list, http_conn);
 TAILQ_HEAD(http_stream_list, http_stream);
 TAILQ_HEAD(http_follow_list, http_follow);
 
-/* The response to the most recently woken request, cached for identical requests. It is valid while
- * the queue of woken requests is not empty and the store has not changed. */
+/* The response to the blocking query that was woken most recently, cached for identical queries.
+ * The cache is usable only while more woken requests are queued and the store has not changed. */
 struct http_shared {
     bool kept;
     /* The result is a long listing. No body is cached, and each request is streamed. */
@@ -310,7 +319,7 @@ struct http_server {
     uint64_t gzip_turn_ns;    /* Time spent compressing in that iteration. */
     uint64_t listing_turn_ms; /* uv_now of the last loop iteration that started a listing. */
     uint64_t listing_turn_ns; /* Time spent starting listings in that iteration. */
-    unsigned archives;        /* Number of spools in use, up to HTTP_ARCHIVES_MAX. */
+    unsigned archives;        /* Number of snapshot uploads in progress, up to HTTP_ARCHIVES_MAX. */
     unsigned saves;           /* Number of files being created or sent, up to HTTP_SAVES_MAX. */
     uint64_t cached[HTTP_CACHED_MAX];           /* Hashes of recent ?cached requests. */
     struct rate_bucket requests, reads, writes; /* Token buckets for options.limits. */
@@ -400,9 +409,9 @@ uint16_t http_server_port(const struct http_server *http);
 bool http_conn_sleeps(const struct http_conn *conn);
 /* Returns true if the client has closed its write side and sent no further request. */
 bool http_conn_ends(const struct http_conn *conn);
-/* Whether the request has "Expect: 100-continue" and its body has not been read. A final response
- * must then close the connection: the client may or may not send the body, so the start of the
- * next request is unknown (RFC 9110 10.1.1). */
+/* Returns whether the request has "Expect: 100-continue" and its body has not been read. The
+ * connection must then close after the final response. The client may or may not send the body, so
+ * the server cannot tell where the next request starts (RFC 9110 10.1.1). */
 bool http_conn_body_is_uncertain(const struct http_conn *conn);
 /* Closes the connection immediately and cancels any pending request. */
 void http_conn_close(struct http_conn *conn);
@@ -434,9 +443,11 @@ void http_client_put(struct http_server *http, struct http_client *client);
 void http_deadline_remove(struct http_server *http, struct http_conn *conn);
 /* Frees the server if nothing refers to it any more. */
 void http_server_maybe_free(struct http_server *http);
-/* Returns a buffer's memory to the pool, or frees it if the pool cannot use it. */
+/* Returns a buffer's memory to the pool of spare buffers, or frees the memory if the pool cannot
+ * use it. */
 void http_spare_give(struct http_server *http, struct buffer *buffer);
-/* Gives an unallocated buffer memory from the pool, if the pool has any. */
+/* Takes memory from the pool of spare buffers, if there is any, and gives it to an unallocated
+ * buffer. */
 void http_spare_take(struct http_server *http, struct buffer *buffer);
 
 /* --- http_request.c --- */
@@ -486,7 +497,8 @@ void http_acl_close(struct http_server *http);
 bool http_is_local(struct slice path);
 /* Applies the rate limits. If the request exceeds one, responds and returns false. */
 bool http_limit_check(struct http_request *request);
-/* Refunds a denied request to the rate limits, so that unauthorized clients cannot exhaust them. */
+/* Gives back the rate limit tokens that a denied request has used, so that unauthorized clients
+ * cannot exhaust the limits. */
 void http_limit_refund(struct http_request *request);
 
 /* --- http_routes.c --- */
@@ -500,8 +512,8 @@ bool http_route_check(struct http_request *request);
 void http_route_dispatch(struct http_request *request);
 /* Returns the maximum body size that the request's endpoint accepts, in bytes. */
 uint64_t http_route_body_max(const struct http_request *request);
-/* Creates a spool before the body is read, if the endpoint needs one. If no slot or memory is
- * available, responds and returns false. */
+/* If the endpoint writes request bodies to a file, creates the spool for that file before the body
+ * is read. If too many uploads are in progress or memory runs out, responds and returns false. */
 bool http_archive_admit(struct http_request *request);
 /* Frees the connection's spool, if it has one. */
 void http_archive_release(struct http_conn *conn);
@@ -522,7 +534,7 @@ void http_reply_refuse(struct http_conn *conn, int status, const char *text);
 
 /* --- http_read.c --- */
 /* Opens or renews http->txn, the transaction that all reads share. The caller must call
- * store_read_reset before it returns. Returns 0 or a store error. */
+ * store_read_reset before returning to the event loop. Returns 0 or a store error. */
 int http_read_txn(struct http_server *http);
 void http_read_cancel(struct http_request *request);
 /* Completes a parked blocking query with the current result, because its wait time has expired or
@@ -550,8 +562,8 @@ void http_turn_tick(struct http_server *http);
 /* Queues a request that a change has woken. */
 void http_wake_add(struct http_request *request);
 void http_wake_remove(struct http_request *request);
-/* Returns true if http->shared is also the response to this request, and then adds its headers to
- * the request. */
+/* Returns true if the cached response in http->shared also fits this request. In that case, adds
+ * the cached headers to the request's response. */
 bool http_shared_find(struct http_request *request);
 /* Caches a response for other woken requests. `body` may be NULL. */
 void http_shared_keep(struct http_request *request, const struct http_read_result *result,
@@ -563,8 +575,8 @@ void http_shared_keep_long(struct http_request *request);
 /* Responds with a listing that spec.piece reads in chunks. */
 void http_stream_start(struct http_request *request, const struct replica_freshness *freshness);
 void http_stream_cancel(struct http_request *request);
-/* Sends a complete body, compressing it incrementally. Returns true if it has taken over the
- * request. Returns false if it did nothing, in which case the caller sends the body
+/* Sends a complete body, compressing it incrementally. Returns true if this function has taken over
+ * the request. Returns false if it did nothing, in which case the caller sends the body
  * uncompressed. */
 bool http_stream_pack(struct http_request *request, int status, const char *content_type,
                       const struct http_meta *meta, struct http_body *body);
@@ -589,7 +601,7 @@ bool http_relay_takes(struct http_request *request);
 /* Starts forwarding a request whose body is too large to buffer, before that body is read. Returns
  * false if it has responded with an error. */
 bool http_relay_begin(struct http_request *request);
-/* Forwards the next part of such a body. */
+/* Forwards the next part of a body for which http_relay_begin was called. */
 void http_relay_add(struct http_conn *conn, const char *data, size_t size);
 /* Pauses reading if the server cannot accept more of the body yet. */
 void http_relay_step(struct http_conn *conn);
@@ -632,9 +644,9 @@ void http_spool_end(struct http_conn *conn);
 bool http_spool_busy(const struct http_spool *spool);
 
 /* --- http_slot.c --- */
-/* Tries to free a snapshot slot by closing a connection whose transfer is too slow. `archives`
- * selects the upload slots (http->archives) or the download slots (http->saves). Returns true if it
- * closed a connection. */
+/* Makes room for a new snapshot transfer by closing a connection whose transfer is too slow.
+ * Considers uploads (http->archives) if `archives` is true, and otherwise downloads (http->saves).
+ * Returns true if it closed a connection. */
 bool http_slot_reclaim(struct http_server *http, bool archives);
 
 /* --- http_timing.c --- */
@@ -652,8 +664,8 @@ bool http_call_hear(struct http_conn *conn, struct buffer *input, size_t count);
  * failure. */
 struct http_body *http_call_say(struct http_conn *conn, struct slice head,
                                 const struct http_body *body);
-/* Closes the multiplexed connections of Consul agents. Resetting their channels one by one instead
- * would make one call fail for each channel. */
+/* Closes the multiplexed connections of Consul agents. If the channels were reset one by one
+ * instead, each channel would cause one failed call on the agent. */
 void http_agents_hang_up(struct http_server *http);
 /* Tells the adapter that the response has been sent. */
 void http_call_answered(struct http_conn *conn);

@@ -1,8 +1,8 @@
 /* Splits a connection's input into requests.
  *
- * The complete head of a request is buffered and checked strictly before llhttp sees it. This
- * rejects input that two parsers could interpret differently. It also means that all parts of a
- * request are slices of one buffer. */
+ * The complete head of a request (the request line and headers) is buffered and checked strictly
+ * before llhttp sees it. The check rejects input that two parsers could interpret differently.
+ * Buffering also lets all parts of a request be slices of one buffer. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -144,9 +144,9 @@ static enum llhttp_errno conn_parse_lines(struct http_conn *conn, const char *at
                      : HPE_INTERNAL;
 }
 
-/* Runs llhttp over the head. llhttp rejects unknown methods, which would cause a 400 where Consul
- * sends a 405. It is therefore always given GET as the method, which does not affect the rest of
- * the parsing. */
+/* Runs llhttp over the request line and headers. llhttp rejects unknown methods, which would cause
+ * a 400 where Consul sends a 405. The parser is therefore always given GET as the method. The
+ * method does not affect the rest of the parsing. */
 static bool conn_parse(struct http_conn *conn, size_t method_size, bool bare_lf)
 {
     const char *at = conn->in.data + method_size;
@@ -276,7 +276,8 @@ static void conn_take_request(struct http_conn *conn)
     if (!http_route_check(request)) {
         return;
     }
-    /* Handlers ignore the body for all other methods, so they need not wait for it. */
+    /* Only some methods have a body that handlers use. For the other methods, the handler need not
+     * wait for the body. */
     const struct http_route *route = conn->private.route;
     const bool wants_body =
         request->method == HTTP_METHOD_PUT || request->method == HTTP_METHOD_POST ||
@@ -308,7 +309,7 @@ static void conn_take_request(struct http_conn *conn)
     conn->rate_bytes = 0;
     http_conn_set_deadline(conn, HTTP_BODY_TIMEOUT_MS);
     if (conn->expects_continue && conn->in.size == conn->head_bytes &&
-        /* For a forwarded body, the server sends the 100 Continue. */
+        /* If the request is forwarded, the upstream server sends the 100 Continue. */
         conn->private.relay == NULL) {
         const uv_buf_t interim = stream_part(SLICE_LITERAL("HTTP/1.1 100 Continue\r\n\r\n"));
 
@@ -382,8 +383,8 @@ static bool conn_step_head(struct http_conn *conn)
     return false;
 }
 
-/* Returns the offset in `in` at which new body bytes arrive. They follow the earlier body bytes,
- * unless those were spooled to a file or forwarded to a server. */
+/* Returns the offset in `in` at which new body bytes arrive. New bytes follow the earlier body
+ * bytes, unless the earlier ones have already been written to a file or forwarded to a server. */
 static size_t conn_body_at(const struct http_conn *conn)
 {
     const bool keeps = conn->spool == NULL && conn->private.relay == NULL;

@@ -1,12 +1,14 @@
 /* Serves reads, including consistency modes and blocking queries.
  *
- * A read is served from the local store once the replica confirms that the store is fresh enough.
- * If the client already has the result's index, the request is parked in the watch table. A parked
- * request keeps its path and parameters and frees its other memory.
+ * A read is served from the local store once the replica (the Raft layer) reports that the store is
+ * current enough for the consistency mode. If the client already has the result's index, the
+ * request is "parked": it waits in the watch table. A parked request keeps its path and parameters
+ * and frees its other memory.
  *
- * When a change wakes the request, the store has just applied that change and can be read without
- * another freshness check (http_turn.c schedules the read). When the wait time expires instead, the
- * replica is asked again, because this server may have lost its quorum in the meantime. */
+ * When a change wakes the request, the store has just applied that change, so it can be read
+ * without asking the replica again (http_turn.c schedules the read). When the wait time expires
+ * instead, the replica is asked again, because this server may have lost its quorum in the
+ * meantime. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -154,8 +156,8 @@ uint64_t http_wait_index(const struct http_request *request)
 uint64_t http_wait_ms(struct http_request *request)
 {
     const uint64_t wait_ms = request->private->wait_ms;
-    /* Consul agents from 1.14 on time out once the full jitter has passed, so they get half of
-     * it. */
+    /* RPC calls get only half of the jitter, because Consul agents from 1.14 on time out as soon as
+     * the wait time plus the full jitter has passed. */
     const uint64_t most_ms = wait_ms / WAIT_JITTER_FRACTION / (http_is_call(request) ? 2 : 1);
 
     return wait_ms + http_random(request->conn->http) % (most_ms + 1);
@@ -248,13 +250,15 @@ struct http_meta http_read_meta(const struct http_request *request,
 {
     const struct http_request_private *private = request->private;
 
-    /* A 403 is how a missing token or policy is reported, and it gets the normal headers. */
+    /* A missing token or policy is reported with status 403. That response gets the same headers as
+     * a successful one. */
     if (result->error && result->status != 403) {
         return (struct http_meta){.index = result->status == 500 &&
                                            (private->spec.flags & HTTP_READ_ERROR_HEADERS) != 0};
     }
-    /* Consul sets the headers only after it has written the head of such a 404, so they are lost.
-     * With gzip, the head is written later and includes them. */
+    /* On these endpoints, Consul sets the index headers only after it has written the head of a
+     * 404, so the client never gets them. With gzip, Consul writes the head later, and the headers
+     * are included. */
     const bool bare =
         result->status == 404 && !private->gzip && (private->spec.flags & HTTP_READ_BARE_404) != 0;
 
@@ -297,8 +301,8 @@ void http_read_reply(struct http_request *request, struct http_read_result *resu
 
 static void read_on_wake(struct watch *watch);
 
-/* This must run in the same callback as the read that found no change, so that no change is
- * missed. */
+/* Call this function in the same callback as the read that found no change. Otherwise a change
+ * could be missed. */
 bool http_read_watch(struct http_request *request)
 {
     struct http_request_private *private = request->private;
@@ -358,8 +362,9 @@ int http_read_txn(struct http_server *http)
     return rc;
 }
 
-/* Reads the complete result, or only the start of a long listing, in which case it sets `*whole` to
- * false. A woken request gets more time, because other woken requests can share its result. */
+/* Reads the result. If the result is a long listing, reads only its start and sets `*whole` to
+ * false. A request that a change has woken may read for longer, because other woken requests can
+ * share its result. */
 static int read_call(struct http_request *request, struct http_read_result *result, bool woken,
                      bool *whole)
 {
@@ -460,8 +465,8 @@ static void read_run(struct http_request *request, const struct replica_freshnes
 }
 
 /* Limits the time that new listings take in one event loop iteration. If the budget is used up,
- * queues the request with the woken requests and returns true. The delay is safe, because the store
- * can only become fresher. */
+ * adds the request to the queue of woken requests and returns true. The delay does not weaken
+ * consistency, because the store can only become more current. */
 static bool read_put_off(struct http_request *request)
 {
     struct http_server *http = request->conn->http;
@@ -608,8 +613,8 @@ void http_read_cancel(struct http_request *request)
     }
 }
 
-/* Proconsul does not cache responses, but some clients count cache hits. The header therefore
- * reports what Consul would, which is a hit if the same request was made before. */
+/* Proconsul does not cache responses, but some clients count cache hits. The X-Cache header
+ * therefore imitates Consul: it reports a hit if the same request was made before. */
 void http_read_cache_header(struct http_request *request)
 {
     const struct slice filter = http_param_value(request, "filter");

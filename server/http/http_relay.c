@@ -100,7 +100,8 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
         if (!slice_starts_with(head, SLICE_LITERAL("HTTP/1.1 1"))) {
             relay->headed = true;
             conn->close_after = relay_closes(head);
-            /* Servers up to 0.3.0 do not close after an uncertain body, so check it here too. */
+            /* Servers up to 0.3.0 do not close the connection when a body announced with "Expect:
+             * 100-continue" was left unread. The agent therefore checks for that case too. */
             if (!conn->close_after && (conn->http->draining || http_conn_body_is_uncertain(conn))) {
                 conn->close_after = true;
                 bytes = relay_say_close(relay, bytes, head.size - 2);
@@ -142,7 +143,7 @@ static void relay_on_answer(void *context, struct slice bytes)
     }
     http_conn_send(conn, bytes, NULL);
     if (conn->state == HTTP_CONN_WRITE) {
-        /* http_relay_sent resumes it once the write has completed. */
+        /* http_relay_sent resumes the response once the write to the client has completed. */
         upstream_pause(relay->exchange);
     }
     http_conn_leave(conn);

@@ -103,8 +103,8 @@ static void put_meta(struct buffer *out, const struct http_meta *meta, bool deni
 /* Returns true if the connection closes after this response. */
 static bool reply_closes(const struct http_conn *conn)
 {
-    /* Draining does not affect forwarded requests, because their clients stay connected to the
-     * client agent when this server stops. */
+    /* A server that is shutting down does not send "Connection: close" for a forwarded request. The
+     * client is connected to the client agent, and that connection stays open. */
     if (conn->close_after || !conn->keep_alive || (conn->http->draining && conn->agent == NULL) ||
         http_conn_ends(conn) || http_conn_body_is_uncertain(conn)) {
         return true;
@@ -239,8 +239,9 @@ static bool reply_pack(struct http_server *http, struct slice body)
     return packed;
 }
 
-/* Sends the body with gzip. Returns false if it did nothing, in which case the caller sends the
- * body uncompressed. The compressed form is cached in `body` for other requests that share it. */
+/* Sends the body with gzip. Returns false if nothing was sent, in which case the caller sends the
+ * body uncompressed. The compressed form is cached in `body` for other requests that share the
+ * body. */
 static bool reply_send_packed(struct http_request *request, int status, const char *content_type,
                               const struct http_meta *meta, struct http_body *body)
 {

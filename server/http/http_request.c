@@ -58,8 +58,8 @@ static bool head_line(struct slice *lines, struct slice *line, bool *bad, bool *
 }
 
 /* Parses the tokens of the Connection header. llhttp cannot be used for this, because it misses a
- * "close" that is followed by a tab (nodejs/llhttp#866). A proxy that sees that token expects no
- * further response. */
+ * "close" that is followed by a tab (nodejs/llhttp#866). A proxy that does recognize the "close"
+ * would expect no further response on the connection. */
 static void head_connection(struct slice value, struct http_head *out)
 {
     while (value.size > 0) {
@@ -546,7 +546,8 @@ bool http_parse_u64(struct slice text, uint64_t *out, struct errmsg *err)
             problem = "invalid syntax";
         } else if (value > (UINT64_MAX - digit) / 10) {
             problem = "value out of range";
-            /* A non-digit later in the text makes it a syntax error instead. */
+            /* The number is out of range. However, if a non-digit follows, Go reports a syntax
+             * error instead. */
             for (size_t j = i; j < text.size; j++) {
                 if (text.data[j] < '0' || text.data[j] > '9') {
                     problem = "invalid syntax";

@@ -96,7 +96,7 @@ static bool path_is_clean(struct slice path)
         return false;
     }
     for (size_t i = 0; i + 1 < path.size; i++) {
-        /* This may be "//", "/." or "/..", so let http_path_clean decide. */
+        /* The path may contain "//", "/." or "/..", so let http_path_clean decide. */
         if (path.data[i] == '/' && (path.data[i + 1] == '/' || path.data[i + 1] == '.')) {
             return false;
         }
@@ -105,7 +105,7 @@ static bool path_is_clean(struct slice path)
 }
 
 /* Returns true if there is no route for `path`, but there is one for `path` plus a trailing slash.
- * Go redirects such a request even if a shorter prefix matches. */
+ * Go redirects such a request even if a route with a shorter prefix matches `path`. */
 static bool route_lacks_slash(const struct http_server *http, struct slice path)
 {
     char slashed[ROUTE_PATH_BYTES];
@@ -161,7 +161,8 @@ static bool route_redirect_slash(struct http_request *request, const struct http
 
     const struct http_server *http = request->conn->http;
 
-    /* No other route starts with the first route's path, so that case needs no lookup. */
+    /* No other route starts with the first route's path. A request that matched the first route
+     * therefore needs no lookup. */
     if (route == http->options.routes[0] || !route_lacks_slash(http, request->path)) {
         return false;
     }

@@ -308,8 +308,8 @@ void http_server_maybe_free(struct http_server *http)
 /* --- accepting --- */
 
 /* Returns true if the connection got one of the file descriptors that are reserved for the Raft
- * log, other servers and DNS. The kernel always allocates the lowest free number, so a high number
- * means that few are left. */
+ * log, other servers and DNS. The kernel always allocates the lowest free descriptor number, so a
+ * high number means that few descriptors are left. */
 static bool conn_takes_reserve(const struct http_conn *conn)
 {
     const int fd = stream_descriptor(&conn->stream);
@@ -348,8 +348,8 @@ static bool conn_limit_reached(struct http_conn *conn)
     return limit > 0 && conn->client != NULL && conn->client->count > limit;
 }
 
-/* Starts the TLS handshake. A connection over the per-address limit is closed without one, because
- * handshakes are expensive. */
+/* Starts the TLS handshake. A connection that exceeds the per-address limit is closed without a
+ * handshake, because handshakes are expensive. */
 static void conn_secure(struct http_conn *conn)
 {
     const struct http_tls *https = conn->http->options.tls;
@@ -586,8 +586,8 @@ static bool server_is_quiet(const struct http_server *http)
     return true;
 }
 
-/* Closes the connections that have no complete request. By the time the rest of a request arrived,
- * the components that serve it would have been shut down. */
+/* Closes the connections that have not received a complete request. The components that serve
+ * requests would be shut down before the rest of such a request arrived. */
 static void server_close_incomplete(struct http_server *http)
 {
     struct http_conn *next;

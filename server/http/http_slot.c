@@ -1,5 +1,6 @@
-/* Limits the number of concurrent snapshot uploads and downloads, because each may be large. A slow
- * client keeps its slot until another client needs one. */
+/* Limits the number of concurrent snapshot uploads and downloads, because each may be large. Each
+ * transfer occupies one "slot". A slow transfer is aborted only when another client needs its
+ * slot. */
 
 #include <assert.h>
 
@@ -8,9 +9,9 @@
 
 #define MS_PER_S 1000U
 
-/* Stores the number of bytes that the client has uploaded (if `archives` is true) or downloaded.
- * Returns false if the connection has no such transfer, or if the transfer is waiting for this
- * server rather than for the client. */
+/* Stores in `*bytes` how much of a snapshot the client has uploaded (if `archives` is true) or
+ * downloaded. Returns false if the connection has no such transfer, or if the transfer is waiting
+ * for this server rather than for the client. */
 static bool slot_moved(const struct http_conn *conn, bool archives, uint64_t *bytes)
 {
     if (archives) {
@@ -41,7 +42,7 @@ bool http_slot_reclaim(struct http_server *http, bool archives)
         log_write(LOG_WARN, "agent.http",
                   "aborted a slow snapshot %s to serve another snapshot request",
                   archives ? "upload" : "download");
-        http_conn_close(conn); /* This frees the slot. */
+        http_conn_close(conn); /* Closing the connection makes room for another transfer. */
         return true;
     }
     return false;

@@ -14,7 +14,8 @@
 #include "server/snapshot/archive.h"
 
 enum {
-    /* Size of one write. Reading pauses while this much more is waiting. */
+    /* Size of one write to the file. Reading from the client pauses while this many bytes are
+     * waiting for the next write. */
     SPOOL_PIECE_BYTES = 128 * 1024,
     /* A spool may use a quarter of the free disk space, which leaves space for the Raft log. */
     SPOOL_DISK_DIVISOR = 4,
@@ -28,7 +29,7 @@ struct http_spool {
     uint64_t announced; /* The Content-Length, or 0 if none was given. */
     struct buffer coming;
     bool ended; /* The whole body has arrived. */
-    bool freed; /* http_spool_free was called, and completes when the worker has finished. */
+    bool freed; /* http_spool_free was called. The spool is freed when the worker has finished. */
     bool busy;  /* A worker is running and owns the members below. */
     uv_work_t work;
     struct buffer writing;
@@ -133,7 +134,9 @@ static int spool_open(struct http_spool *spool)
     }
     spool->bytes_max = fstatvfs(spool->fd, &disk) == 0
                            ? (uint64_t)disk.f_bavail * disk.f_frsize / SPOOL_DISK_DIVISOR
-                           : UINT64_MAX; /* A write will still report a full disk. */
+                           /* The free space is unknown. If the disk is full, a write will report
+                            * that. */
+                           : UINT64_MAX;
     return SNAPSHOT_OK;
 }
 

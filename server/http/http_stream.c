@@ -175,8 +175,9 @@ static void listing_begin(struct http_stream *stream)
     }
 }
 
-/* Decides whether a blocking query must wait, now that the index is known. If the client already
- * has this index, frees the stream, parks or restarts the request, and returns true. */
+/* Decides whether a blocking query must wait, now that the listing's index is known. Returns true
+ * if the client already has this index. In that case the stream has been freed, and the request has
+ * been parked or restarted. */
 static bool listing_parks(struct http_stream *stream, uint64_t index)
 {
     struct http_request *request = stream->request;
@@ -359,7 +360,8 @@ static void listing_open(struct http_stream *stream, uint64_t index)
     const struct http_meta meta = http_read_meta(request, &result, &stream->freshness);
 
     stream->state = HTTP_STREAM_SEND;
-    stream->piece.indexed = true; /* The index is in the head, so later chunks can skip it. */
+    /* X-Consul-Index is in the response head, so later chunks need not compute it. */
+    stream->piece.indexed = true;
     if (request->private->gzip) {
         stream->gzip = http_gzip_new(&listing_server(stream)->gzip);
     }
@@ -411,8 +413,8 @@ static void listing_give_up(struct http_stream *stream)
     http_conn_close(stream->request->conn);
 }
 
-/* Returns the stream with the largest buffer of the client address that has the most buffered
- * bytes. */
+/* Finds the client address that has the most buffered bytes, and returns that client's stream with
+ * the largest buffer. */
 static struct http_stream *listing_hoarder(struct http_server *http)
 {
     struct http_stream *stream;
@@ -487,7 +489,8 @@ static void listing_go_on(struct http_stream *stream)
         listing_close_snapshot(stream);
     }
     if (stream->body.size == 0) {
-        /* The filter removed everything, and an empty HTTP chunk would end the response. */
+        /* The filter removed every entry of this chunk. Send nothing, because an empty HTTP chunk
+         * would end the response. */
         return;
     }
     if (stream->gzip != NULL) {

@@ -21,8 +21,8 @@ static void shared_drop(struct http_shared *shared)
     buffer_clear(&shared->headers);
 }
 
-/* Appends a cache key with everything that the response depends on, other than the store. ?index
- * and ?wait are left out because they only affect when the response is sent. */
+/* Appends a cache key that contains everything that the response depends on, except the store's
+ * contents. ?index and ?wait are left out, because they only affect when the response is sent. */
 static void shared_identity(struct buffer *out, const struct http_request *request)
 {
     buffer_put_string(out, request->caller.rights == NULL ? SLICE_EMPTY
@@ -40,7 +40,8 @@ static void shared_identity(struct buffer *out, const struct http_request *reque
         buffer_put_u8(out, param->has_value);
         buffer_put_string(out, param->value);
         if (slice_equal(param->value, SLICE_LITERAL("_agent")) && request->conn->agent != NULL) {
-            /* "_agent" names a different node for each agent. */
+            /* The node name "_agent" in ?near refers to a different node for each forwarding
+             * agent. */
             buffer_append_text(out, http_agent_node(request));
         }
     }

@@ -11,8 +11,8 @@ static void write_answer(struct http_request *request, const struct command_resu
     http_reply_json(request, result->ok ? SLICE_LITERAL("true") : SLICE_LITERAL("false"));
 }
 
-/* Responds to a write that found the queue full. Consul has no such limit, so this uses 503 with
- * Retry-After, the standard way to ask a client to retry. */
+/* Responds to a write that found the write queue full. Consul has no such limit, so there is no
+ * response to imitate. Status 503 with Retry-After is the standard way to ask a client to retry. */
 static void write_busy(struct http_request *request)
 {
     buffer_append_text(&request->private->headers, "Retry-After: 1\r\n");
@@ -88,7 +88,8 @@ bool http_write_authorize(struct http_request *request, struct slice command)
         rc = command_authorize(&http->txn, &request->caller, command, &err);
         store_read_reset(&http->txn);
     }
-    /* A client agent would retry after a 500, so a missing object is reported to it as a denial. */
+    /* If the object is missing and the client is a client agent, respond with 403. The agent would
+     * keep retrying after a 500. */
     if (rc == CALLER_EDENIED || (rc == CALLER_EMISSING && request->private->route->agents_only)) {
         http_reply_denied(request);
     } else if (rc != 0) {

@@ -143,7 +143,8 @@ bool record_to_json(struct buffer *out, struct slice packed)
     return !it.failed && !out->failed;
 }
 
-/* --- from JSON, with our own tokenizer because Jansson cannot hold a key's 64-bit flags --- */
+/* --- from JSON; parsed by hand, because Jansson cannot hold the unsigned 64-bit Flags of a KV
+ * entry --- */
 
 static bool take(struct reader *it, char wanted)
 {

@@ -175,8 +175,9 @@ static const char *service_json_family(struct slice address)
                                                    : NULL;
 }
 
-/* Stores the service's own address in `out` under the lan_ and wan_ names of its address family,
- * unless the definition sets them. Returns the number of entries stored. */
+/* Derives tagged addresses from the service's own address, such as lan_ipv4 and wan_ipv4, and
+ * stores them in `out`. Skips any that the definition sets itself. Returns the number of entries
+ * stored. */
 static size_t service_json_add_own(const struct service_json *service,
                                    struct service_json_address *out)
 {

@@ -82,22 +82,25 @@ struct service_json_weights {
  * of the two is missing, that one is 0. */
 struct service_json_weights service_json_weights(const struct service_json *service);
 
-/* Returns Port if it is nonzero, otherwise the default entry of Ports, or 0 if there is none. The
- * range is not checked. */
+/* Returns the service's "Port" if it is nonzero. Otherwise returns the port of the default entry in
+ * "Ports", or 0 if there is no such entry. The range is not checked. */
 int64_t service_json_port(const struct service_json *service);
 /* Returns whether Port and all entries of Ports are between 0 and SERVICE_PORT_MAX. */
 bool service_json_ports_in_range(const struct service_json *service);
 
 /* Packs the tagged addresses in the catalog's form: triples of name, address and port, sorted by
- * name. If `own` is set and the service's address is an IP address, it is also listed as lan_ipv4
- * and wan_ipv4 (or _ipv6) unless those are given, as Consul's agent does. The result points into
- * `buffer`, whose content is replaced. Sets `buffer->failed` if memory runs out. */
+ * name. The result points into `buffer`, whose content is replaced. Sets `buffer->failed` if memory
+ * runs out.
+ *
+ * If `own` is set and the service's address is an IP address, that address is added as lan_ipv4 and
+ * wan_ipv4 (or _ipv6), as Consul's agent does. Tagged addresses in the definition take precedence
+ * over these. */
 struct strings service_json_pack_addresses(struct buffer *buffer,
                                            const struct service_json *service, bool own);
 
-/* Returns the text of a JSON object with the fields that Proconsul only stores: Proxy, Connect,
- * SocketPath, Ports and Locality. The caller frees it with free(). Returns NULL if none of them is
- * set or memory runs out. */
+/* Returns the text of a JSON object with the fields that Proconsul stores but does not interpret:
+ * Proxy, Connect, SocketPath, Ports and Locality. The caller frees the text with free(). Returns
+ * NULL if none of these fields is set or memory runs out. */
 char *service_json_extra(const struct service_json *service);
 
 #endif

@@ -1,4 +1,5 @@
-/* Decides which entries the mirror keeps and when it fetches them from the servers. */
+/* Decides which entries the mirror keeps and when it fetches them from the servers. The mirror is a
+ * client agent's partial copy of the catalog (see mirror.h). */
 
 #include "server/mirror/mirror.h"
 
@@ -16,16 +17,17 @@ enum {
     RETRY_MS_MAX = 1000,
     /* Delay before a mirror entry is fetched again after its response could not be stored. */
     RETRY_UNUSABLE_MS = 8000,
-    /* A mirror entry that has never had a response is dropped this long after its last query. */
+    /* If no fetch of a mirror entry has ever succeeded, the entry is dropped this long after its
+     * last query. */
     UNANSWERED_MS = 8000,
-    QUIET_MS = 5,           /* Delay after a response without changes. */
+    QUIET_MS = 5,           /* Delay before the next fetch after an unchanged response. */
     LATER_MS = 100,         /* Delay of a fetch that exceeds a rate limit. */
-    ABSENT_LATER_MS = 1000, /* The same delay for names that do not exist. */
-    CONFIRM_MS = 2000,      /* mirror_confirm covers entries that were queried within this time. */
+    ABSENT_LATER_MS = 1000, /* Like LATER_MS, for names that do not exist. */
+    CONFIRM_MS = 2000,      /* mirror_confirm refetches the entries queried within this time. */
     HOUSEKEEPING_MS = 60 * 1000,
 };
 
-/* Limits first fetches of new names, each of which costs the servers a request. */
+/* Limits the rate at which new names are fetched, because each one costs the servers a request. */
 static const struct rate rate_new = {.limited = true, .per_second = 500, .burst = 100};
 /* Limits the blocking queries that wait for a nonexistent name to appear. */
 static const struct rate rate_absent = {.limited = true, .per_second = 16, .burst = 32};
@@ -35,10 +37,10 @@ static const struct rate rate_changes = {.limited = true, .per_second = 10, .bur
 struct mirror_entry {
     bool used;
     bool asking;     /* A fetch is in progress. */
-    bool stale;      /* Any server may respond to that fetch. */
-    bool confirming; /* mirror_confirm is waiting for that fetch. */
-    bool vouched;    /* The leader has supplied the entry since the start or the last refresh. */
-    bool saved;      /* The entry is from an earlier run, and has had no response in this one. */
+    bool stale;      /* Any server, not only the leader, may respond to the fetch. */
+    bool confirming; /* mirror_confirm is waiting for the fetch. */
+    bool vouched; /* The leader has supplied the entry since startup or the last mirror_refresh. */
+    bool saved;   /* The entry was loaded from disk and has not been fetched since. */
     bool exists;
     enum dns_mirror_kind kind;
     uint64_t index;    /* Index of the last response, or 0 if there has never been one. */
@@ -57,8 +59,9 @@ struct mirror {
     uint64_t housekeeping_ms;
     struct rate_bucket news, absents;
     uint64_t version;
-    uint64_t release_ms; /* When to stop withholding saved entries, or 0 if none are withheld. */
-    bool indexes_void;   /* The store's indexes must be forgotten before the next write. */
+    /* When DNS may start to use the entries loaded from disk, or 0 if it already may. */
+    uint64_t release_ms;
+    bool indexes_void;   /* mirror_store_forget_indexes must be called before the next write. */
     unsigned confirming; /* Number of fetches that mirror_confirm is waiting for. */
     bool confirm_good;
     size_t count; /* Number of slots ever used. The memory of the rest is untouched. */
@@ -104,7 +107,7 @@ static unsigned entry_place(const struct mirror *mirror, const struct mirror_ent
     return (unsigned)(entry - mirror->entries);
 }
 
-/* --- confirmations --- */
+/* --- updating the entries on request (mirror_confirm) --- */
 
 static void confirm_done(struct mirror *mirror, struct mirror_entry *entry, bool good)
 {
@@ -145,8 +148,8 @@ static void entry_failed(struct mirror *mirror, struct mirror_entry *entry, uint
 static void entry_ask(struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
 {
     const bool first = entry_is_new(entry) && !entry->confirming;
-    /* No query waits for a saved entry for long, so its later attempts give the leader more time.
-     */
+    /* Use a short timeout while queries wait for the entry. Queries soon stop waiting for an entry
+     * that was loaded from disk, so retries for such an entry get the normal timeout. */
     const bool hurried = first && (!entry->saved || entry->failures == 0);
     const bool current = entry->vouched && entry->failures == 0;
 
@@ -181,9 +184,9 @@ static uint64_t entry_next_ms(struct mirror *mirror, struct mirror_entry *entry,
     if (!entry->exists && !bucket_take(&mirror->absents, &rate_absent, now_ms)) {
         return now_ms + ABSENT_LATER_MS;
     }
-    /* A node's index advances whenever any node changes, so a delayed fetch often returns at once
-     * with no change. Such a response must not count against the rate limit, or the next fetch
-     * would be delayed too. */
+    /* A response without changes does not count against the rate limit. The index of a node entry
+     * advances whenever any node changes, so a delayed fetch often returns at once with the same
+     * data. Counting that response would delay the next fetch too. */
     if (!news) {
         return now_ms + QUIET_MS;
     }
@@ -192,7 +195,8 @@ static uint64_t entry_next_ms(struct mirror *mirror, struct mirror_entry *entry,
 
 static bool entries_evict(struct mirror *mirror, const struct mirror_entry *spared, size_t count);
 
-/* Writes a response to the store. Evicts other entries for as long as the store is full. */
+/* Writes a response to the store. If the store is full, evicts other entries until the response
+ * fits. */
 static int entry_put(struct mirror *mirror, struct mirror_entry *entry, uint64_t index,
                      struct slice records, struct mirror_told *told, struct errmsg *err)
 {
@@ -202,7 +206,8 @@ static int entry_put(struct mirror *mirror, struct mirror_entry *entry, uint64_t
         return rc;
     }
     mirror->indexes_void = false;
-    /* Each attempt repeats the whole write, so the number of evicted entries doubles. */
+    /* Each attempt repeats the whole write. To need few attempts, evict twice as many entries each
+     * time. */
     for (size_t count = 1;; count *= 2) {
         rc = mirror_store_put(mirror->options.store, entry->kind, entry_name(entry), index, records,
                               &entry->known, told, err);
@@ -233,7 +238,8 @@ static bool entry_take(struct mirror *mirror, struct mirror_entry *entry, uint64
     return rc == 0;
 }
 
-/* Makes every entry due, and discards all that depends on the indexes of earlier responses. */
+/* Schedules an immediate fetch of every entry, and discards all state that depends on the indexes
+ * of earlier responses. */
 static void entries_restart(struct mirror *mirror, uint64_t now_ms)
 {
     mirror->indexes_void = true;
@@ -260,8 +266,8 @@ void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uin
     assert(place < MIRROR_ENTRIES_MAX);
     assert(entry->used && entry->asking);
     entry->asking = false;
-    /* Do not trust a stale response that is empty or older than the saved entry, because that
-     * server may have only just begun to replay its log. */
+    /* A response in stale mode may come from a server that has only just begun to replay its log.
+     * Do not trust such a response if it is empty or older than the saved entry. */
     if (index == 0 || (entry->stale && (records.size == 0 || index < entry->index))) {
         entry_failed(mirror, entry, now_ms);
         return;
@@ -291,8 +297,8 @@ void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uin
 
 /* --- adding and evicting entries --- */
 
-/* Removes an entry. Returns false if the store cannot delete it now, in which case it must still be
- * kept up to date. */
+/* Removes an entry. Returns false if the store cannot delete the entry now. The entry then remains
+ * and must still be kept up to date. */
 static bool entry_drop(struct mirror *mirror, struct mirror_entry *entry)
 {
     if (entry->index != 0 &&
@@ -307,8 +313,8 @@ static bool entry_drop(struct mirror *mirror, struct mirror_entry *entry)
     return true;
 }
 
-/* Drops up to `count` fetched entries other than `spared`, the least recently queried first.
- * Returns true if it dropped any. */
+/* Evicts up to `count` entries that have been fetched, starting with the least recently queried.
+ * Never evicts `spared`. Returns true if any entry was evicted. */
 static bool entries_evict(struct mirror *mirror, const struct mirror_entry *spared, size_t count)
 {
     for (size_t dropped = 0; dropped < count; dropped++) {
@@ -343,10 +349,12 @@ static struct mirror_entry *entry_find(struct mirror *mirror, enum dns_mirror_ki
     return NULL;
 }
 
-/* Returns a slot for a new entry, evicting one if necessary, or NULL if there is none. Nonexistent
- * names are evicted first. Once there are MIRROR_ABSENT_MAX of them, only they are evicted, so that
- * invented names cannot displace real ones. An entry that is waiting for its first response is
- * never evicted. */
+/* Returns a slot for a new entry, and evicts another entry if necessary. Returns NULL if no slot
+ * can be freed.
+ *
+ * Entries for nonexistent names are evicted first. Once there are MIRROR_ABSENT_MAX such entries, a
+ * new entry can only replace one of them, so that invented names cannot displace real ones. An
+ * entry that is waiting for its first response is never evicted. */
 static struct mirror_entry *entry_make_room(struct mirror *mirror)
 {
     struct mirror_entry *vacant = NULL;
@@ -416,8 +424,9 @@ void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind ki
     }
 }
 
-/* Returns true if the entry has not been queried for long enough to be dropped. A fetched entry is
- * kept while the servers are unreachable, because it could not be fetched again. */
+/* Returns true if the entry should be dropped because it has not been queried for a long time.
+ * While the servers are unreachable, an entry that holds data is kept, because it could not be
+ * fetched again. */
 static bool entry_is_idle(const struct mirror *mirror, struct mirror_entry *entry, uint64_t now_ms)
 {
     const uint64_t asked_ms = entry_asked_ms(mirror, entry);
@@ -427,7 +436,8 @@ static bool entry_is_idle(const struct mirror *mirror, struct mirror_entry *entr
            now_ms - asked_ms > idle_ms;
 }
 
-/* Lets DNS use the saved entries once the servers have had their time to respond. */
+/* Lets DNS use the entries that were loaded from disk, once the wait for newer data from the
+ * servers has timed out. */
 static void entries_release(struct mirror *mirror, uint64_t now_ms)
 {
     if (mirror->release_ms == 0 || now_ms < mirror->release_ms) {
@@ -478,7 +488,8 @@ void mirror_confirm(struct mirror *mirror, uint64_t now_ms)
 {
     assert(mirror->confirming == 0);
     mirror->confirm_good = true;
-    /* Hold one count, so that a fetch that fails at once cannot finish early. */
+    /* Start the counter at 1. Otherwise a fetch that fails immediately could bring it to 0 before
+     * all fetches have started. */
     mirror->confirming = 1;
     for (size_t i = 0; i < mirror->count; i++) {
         struct mirror_entry *entry = &mirror->entries[i];
@@ -499,7 +510,8 @@ void mirror_confirm(struct mirror *mirror, uint64_t now_ms)
 void mirror_refresh(struct mirror *mirror, uint64_t now_ms)
 {
     entries_restart(mirror, now_ms);
-    (void)mirror_turn(mirror, now_ms); /* The caller's next mirror_turn returns the time. */
+    /* The result is ignored; the caller gets it from its own mirror_turn. */
+    (void)mirror_turn(mirror, now_ms);
 }
 
 uint64_t mirror_version(const struct mirror *mirror)
@@ -542,14 +554,15 @@ static void load_entry(void *context, enum dns_mirror_kind kind, struct slice na
     }
 }
 
-/* Withholds the saved entries. If the store refuses that, they are used at once. */
+/* Hides the entries that were loaded from disk from DNS, until a server updates them or withhold_ms
+ * has passed. If the store cannot record this, DNS uses the entries at once. */
 static void load_withhold(struct mirror *mirror, uint64_t now_ms)
 {
     struct store *store = mirror->options.store;
     const bool withhold = mirror->count > 0 && mirror->options.withhold_ms > 0;
 
     mirror->indexes_void = mirror_store_forget_indexes(store) != 0;
-    /* The earlier run may have saved the store while it was withholding entries itself. */
+    /* Write the flag even if it is false, because the previous process may have left it set. */
     if (mirror_store_withhold(store, withhold) != 0 || withhold) {
         mirror->release_ms = now_ms + mirror->options.withhold_ms;
     }

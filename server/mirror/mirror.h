@@ -28,8 +28,8 @@
 enum {
     /* Maximum number of entries in the DNS mirror. The least recently queried one is evicted. */
     MIRROR_ENTRIES_MAX = 512,
-    /* Maximum number of mirror entries for names that do not exist or have not been fetched yet,
-     * because clients can invent any number of names. */
+    /* Maximum number of mirror entries for names that do not exist or have not been fetched yet.
+     * The limit is needed because clients can invent any number of names. */
     MIRROR_ABSENT_MAX = 64,
     /* Maximum length of a mirror entry's name. */
     MIRROR_NAME_BYTES_MAX = 255,
@@ -38,7 +38,8 @@ enum {
     /* Interval at which the table for reverse lookups is refreshed. */
     MIRROR_ADDRESSES_MS = 10 * 1000,
     MIRROR_FIRST_MS = 1000, /* How long the first fetch of an entry waits for the leader. */
-    /* How long after the start queries wait for a server before they get the saved data. */
+    /* For this long after startup, a query waits for a server's response instead of using data
+     * saved on disk. */
     MIRROR_WITHHOLD_MS = 2 * MIRROR_FIRST_MS,
 };
 
@@ -55,15 +56,16 @@ struct mirror_fetch {
 
 struct mirror_options {
     struct store *store;
-    uint64_t withhold_ms; /* Normally MIRROR_WITHHOLD_MS; 0 releases saved entries at once. */
+    uint64_t withhold_ms; /* Normally MIRROR_WITHHOLD_MS; 0 lets DNS use saved entries at once. */
     void *context;
-    /* Sends a request for the entry in slot `place`. Report its outcome with mirror_answered, but
-     * not from within this call. Returns false if the request cannot be sent now. */
+    /* Sends a request for the entry in slot `place`. The implementation must report the outcome
+     * later with mirror_answered, never from within this call. Returns false if the request cannot
+     * be sent now. */
     bool (*fetch)(void *context, unsigned place, const struct mirror_fetch *fetch);
     void (*cancel)(void *context, unsigned place);
     /* Returns when an entry was last queried; see dns_server_asked_s. */
     uint32_t (*asked_s)(void *context, enum dns_mirror_kind kind, struct slice name);
-    /* Called when mirror_find may have begun to find an entry; see dns_server_mirrored. */
+    /* Called when an entry may have become available to mirror_find; see dns_server_mirrored. */
     void (*on_news)(void *context);
     /* Called when a mirror_confirm completes. */
     void (*on_confirmed)(void *context, bool good);
@@ -83,31 +85,33 @@ void mirror_free(struct mirror *mirror);
  * which borrows from `txn`. May be called from any thread. */
 bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice name,
                  struct dns_mirrored *out);
-/* Adds an entry that a query is waiting for; the next mirror_turn fetches it. `name` is copied.
- * Does nothing if the name is too long, or while MIRROR_ABSENT_MAX entries await their first
- * response. The caller therefore repeats the call for as long as the query waits. */
+/* Adds an entry that a query is waiting for. The next mirror_turn fetches the entry. `name` is
+ * copied. The call does nothing if the name is too long, or if MIRROR_ABSENT_MAX entries are
+ * already awaiting their first response. The caller must therefore repeat the call for as long as
+ * the query waits. */
 void mirror_want(struct mirror *mirror, uint64_t now_ms, enum dns_mirror_kind kind,
                  struct slice name);
 /* Reports the outcome of the fetch for slot `place`. `records` is the response, borrowed for the
- * call. An `index` of 0 means that the fetch failed; it will be retried. */
+ * call. An `index` of 0 means that the fetch failed. A failed fetch is retried later. */
 void mirror_answered(struct mirror *mirror, uint64_t now_ms, unsigned place, uint64_t index,
                      struct slice records);
-/* Starts the fetches that are due and drops idle entries. Returns the time at which to call it
- * again. Also call it after mirror_want and mirror_answered. */
+/* Starts the fetches that are due and drops idle entries. Returns the time at which to call this
+ * function again. It must also be called after mirror_want and mirror_answered. */
 uint64_t mirror_turn(struct mirror *mirror, uint64_t now_ms);
 
-/* Fetches from the leader every entry that was queried in the last few seconds, and then calls
- * on_confirmed, possibly before it returns. Only one confirmation may run at a time. */
+/* Brings the mirror up to date: fetches from the leader every entry that was queried in the last
+ * few seconds. Then calls on_confirmed, possibly before this function returns. Do not call it again
+ * until on_confirmed has been called. */
 void mirror_confirm(struct mirror *mirror, uint64_t now_ms);
 /* Fetches all entries again at once, without relying on the indexes of earlier responses. Call it
- * when the token has changed, and whenever a connection to a server is established after there was
- * none: that server may belong to a rebuilt cluster, whose indexes are unrelated. */
+ * when the ACL token has changed. Also call it when the agent connects to a server after having had
+ * no connection. That server may belong to a rebuilt cluster, whose indexes are unrelated. */
 void mirror_refresh(struct mirror *mirror, uint64_t now_ms);
 /* Returns a number that changes whenever the mirror's contents change. */
 uint64_t mirror_version(const struct mirror *mirror);
-/* Returns the last time at which the mirror was known to match the cluster's catalog. This is
- * `now_ms` while the servers are responding, and 0 if that has not been the case since the
- * start. */
+/* Returns the last time at which the mirror was known to match the cluster's catalog. The result is
+ * `now_ms` while the servers are responding. It is 0 if the mirror has not been up to date since
+ * startup. */
 uint64_t mirror_fresh_ms(const struct mirror *mirror, uint64_t now_ms);
 
 #endif

@@ -11,29 +11,31 @@
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
-/* A mark's key in STORE_SETTING is this prefix, a letter for the kind, and the entry's name. */
+/* Each fetched entry has a record in STORE_SETTING, called its mark. The record's key is this
+ * prefix, a letter for the entry's kind, and the entry's name. */
 #define MARK_PREFIX "mirror "
 static const char mark_kinds[DNS_MIRROR_KINDS] = {'s', 'n', 'a'};
 
-/* A reverse lookup's key in STORE_SETTING is this prefix and the address. Its value is encoded like
- * a mark. */
+/* Each address has a reverse lookup record in STORE_SETTING. The key is this prefix followed by the
+ * address. The value is an encoded struct mark. */
 #define ADDRESS_PREFIX "address "
 
 enum { MARK_KEY_BYTES = sizeof(MARK_PREFIX) + MIRROR_NAME_BYTES_MAX };
 
-/* Prefix of the STORE_INDEX records that hold, for each node, the index of the newest response that
- * described the node and its node-level checks. Two services on one node arrive in separate
- * responses, and the older response may arrive last. */
+/* Prefix of the per-node records in STORE_INDEX. Each holds the index of the newest response that
+ * described the node and its node-level checks. This is needed because two services on one node
+ * arrive in separate responses, and the older response may arrive last. */
 #define NODE_PREFIX "mirror."
 
 enum { NODE_KEY_BYTES = sizeof(NODE_PREFIX) + CATALOG_NAME_BYTES_MAX };
 
-/* This key exists in STORE_SETTING while saved entries are withheld. */
+/* This key exists in STORE_SETTING while the entries loaded from disk are hidden from DNS. */
 #define WITHHOLD_KEY SLICE_LITERAL("withhold")
 
-/* --- marks --- */
+/* --- marks: records that say that an entry has been fetched --- */
 
-/* A mark's index after mirror_store_forget_indexes. No response has a lower one. */
+/* The index that mirror_store_forget_indexes gives to every entry. No response has a lower
+ * index. */
 enum { MARK_INDEX_FORGOTTEN = 1 };
 
 struct mark {
@@ -121,8 +123,8 @@ bool mirror_find(struct store_txn *txn, enum dns_mirror_kind kind, struct slice 
     if (mark_get(txn, kind, address ? MIRROR_ALL : name, &mark) != 0) {
         return false;
     }
-    /* Addresses are not withheld, because a reverse lookup that waits in vain goes to the
-     * recursors, whose negative response would be cached. */
+    /* Saved addresses are never hidden. A reverse lookup that finds no entry goes to the recursors,
+     * and their negative response would be cached. */
     if (!address && mark.index == MARK_INDEX_FORGOTTEN &&
         store_get(txn, STORE_SETTING, WITHHOLD_KEY, &value) == 0) {
         return false;
@@ -200,7 +202,7 @@ struct answer {
     struct store_txn txn;
     uint64_t index;        /* The response's index in the cluster. */
     uint64_t before;       /* The index of the entry's previous response. */
-    uint64_t applied;      /* The mirror's own index for this change. */
+    uint64_t applied;      /* The index that the mirror assigns to this change. */
     struct slice service;  /* The service's name, or empty for other kinds of entry. */
     struct slice records;  /* The response: a list of registration commands. */
     struct places places;  /* The service instances in the response. */
@@ -409,8 +411,9 @@ static int node_release(struct answer *answer, struct slice node)
 
 /* --- adding records --- */
 
-/* Reports whether the instance now belongs to another service. A service ID can move to another
- * service name, and the newer response for that name may have arrived first. */
+/* Reports whether the stored instance with this ID now belongs to another service. An instance can
+ * be registered again under another service name, and the newer response for that name may have
+ * arrived first. */
 static int instance_is_lost(struct answer *answer, const struct catalog_registration *registration,
                             bool *lost)
 {
@@ -434,8 +437,8 @@ static int instance_is_lost(struct answer *answer, const struct catalog_registra
 }
 
 /* Filters the registration's checks. Keeps the node-level checks if `of_node` is true, and the
- * service checks if `of_service` is true. Removes their free text, which DNS does not need and
- * which can be far larger than the rest. */
+ * service checks if `of_service` is true. Also removes the free text from the checks. DNS does not
+ * need that text, which can be far larger than the rest of a check. */
 static void registration_keep_checks(struct answer *answer,
                                      struct catalog_registration *registration, bool of_node,
                                      bool of_service)
@@ -479,7 +482,7 @@ static int answer_register(struct answer *answer, struct catalog_registration *r
         return rc;
     }
     /* Clear the node ID. Otherwise, renaming or replacing a node would remove records that belong
-     * to other entries, which receive their own updates. */
+     * to other mirror entries. Those entries receive their own updates. */
     registration->node.id = SLICE_EMPTY;
     registration->address_optional = true;
     registration->skip_node_update = newer;
@@ -528,8 +531,9 @@ static bool answer_knows(struct answer *answer, const char *record, const char *
     return count > 0 && bsearch(&hash, answer->known.data, count, sizeof(hash), hash_compare);
 }
 
-/* Reports whether the node is still as this entry's previous response left it. Another entry's
- * response may have changed it since, for example by adding a check that no longer exists. */
+/* Reports whether the stored node is unchanged since this entry's previous response. The response
+ * for another entry may have changed the node, for example by adding a check that no longer
+ * exists. */
 static int node_is_untouched(struct answer *answer, struct slice node, bool *untouched)
 {
     char key[NODE_KEY_BYTES];
@@ -554,7 +558,8 @@ static int answer_register_all(struct answer *answer, struct slice *first)
             *first = registration.node.name;
         }
         if (answer->service.size == 0 && registration.has_service) {
-            /* A node's response includes its services, but those belong to service entries. */
+            /* Skip the services in the response for a node. They are stored by the mirror entries
+             * for those services. */
             continue;
         }
         bool known = answer_knows(answer, record, it.at);
@@ -617,7 +622,8 @@ static int answer_remove_instances(struct answer *answer)
     return rc;
 }
 
-/* Adds a node's checks to answer->gone if the response covers them but no longer contains them. */
+/* Adds to answer->gone the node's stored checks that are missing from the response. Only checks
+ * that this kind of response would include are considered. */
 static int answer_find_checks(struct answer *answer, struct slice node)
 {
     struct catalog_scan scan;
@@ -633,8 +639,8 @@ static int answer_find_checks(struct answer *answer, struct slice node)
         return rc;
     }
     while ((rc = catalog_checks_next(&scan, &check)) == 0) {
-        /* An instance in the response may now belong to another service, so check the stored
-         * name. */
+        /* An instance in the response may have moved to another service since, so compare the
+         * service name that is stored for it. */
         const bool told =
             check.service_id.size == 0
                 ? !newer
@@ -681,8 +687,8 @@ static int answer_remove_checks(struct answer *answer)
 
 /* --- applying a response --- */
 
-/* Formats an address as reverse lookups spell it, converting IPv4-mapped IPv6 to IPv4. Returns
- * false if `text` is not an IP address. */
+/* Writes an address in the form that reverse lookups use. An IPv4-mapped IPv6 address becomes IPv4.
+ * Returns false if `text` is not an IP address. */
 static bool address_normalize(struct slice text, char out[INET6_ADDRSTRLEN])
 {
     char copy[INET6_ADDRSTRLEN];
@@ -742,7 +748,8 @@ static int answer_apply_addresses(struct answer *answer)
     return rc == 0 ? answer_put_addresses(answer, true) : rc;
 }
 
-/* Updates the store to match the response, and fills in the entry's new `mark`. */
+/* Updates the store to match the response. Fills in `mark`, the record that says that the entry has
+ * been fetched. */
 static int answer_apply(struct answer *answer, enum dns_mirror_kind kind, struct slice name,
                         struct mark *mark)
 {
@@ -773,7 +780,7 @@ static int answer_apply(struct answer *answer, enum dns_mirror_kind kind, struct
     }
     mark->name = first;
     if (rc == 0 && old_size > 0 && !slice_equal_nocase(first, slice_from(old_node, old_size))) {
-        /* The name used to resolve to another node, which may no longer be needed. */
+        /* The name previously resolved to another node. That node may no longer be needed. */
         rc = mark_put(&answer->txn, kind, name, mark);
         rc = rc == 0 ? node_release(answer, slice_from(old_node, old_size)) : rc;
     }

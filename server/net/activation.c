@@ -162,7 +162,8 @@ static bool socket_inspect(struct activation_socket *out)
     size = sizeof(out->address);
     if (out->type == SOCK_DGRAM &&
         getpeername(out->fd, (struct sockaddr *)&out->address, &size) == 0) {
-        /* Undo what activation_end did in an earlier process. Disconnecting cannot fail. */
+        /* activation_end in an earlier process has connected this socket to itself. Disconnect it,
+         * which cannot fail. */
         (void)connect(out->fd, &(struct sockaddr){.sa_family = AF_UNSPEC}, sizeof(struct sockaddr));
     }
     size = sizeof(out->address);
@@ -304,7 +305,8 @@ bool activation_explain_failure(struct errmsg *err)
         return false;
     }
     *err = activation.conflict;
-    /* A client that stayed in the queue would hang, and make systemd start the service again. */
+    /* Reject all waiting clients. A client left in the queue would hang, and would cause systemd to
+     * start the service again. */
     for (size_t i = 0; i < activation.count; i++) {
         socket_reject_waiting(&activation.sockets[i]);
     }
@@ -328,7 +330,8 @@ void activation_end(void)
                   unit, address);
         if (it->type == SOCK_DGRAM && address_is_ip(socket_address(it))) {
             /* Once the socket is connected to itself, the kernel responds to all other senders with
-             * "port unreachable". If that fails, their datagrams are only discarded. */
+             * "port unreachable". If connect() fails, their datagrams are discarded without a
+             * response. */
             (void)connect(it->fd, socket_address(it), sizeof(it->address));
         }
     }

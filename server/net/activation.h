@@ -4,8 +4,9 @@
 /* Socket activation, as in sd_listen_fds(3). The service manager keeps these sockets open while the
  * process restarts, so clients wait in a queue instead of being refused.
  *
- * The configuration decides which addresses are served. A passed socket that it does not name
- * rejects its clients. One that blocks a configured address makes the start fail.
+ * The configuration still decides which addresses are served. If the service manager passes a
+ * socket that the configuration does not use, the clients of that socket are rejected. If a passed
+ * socket prevents binding a configured address, startup fails.
  *
  * The state is global to the process. Call all functions from the main thread. */
 
@@ -23,24 +24,26 @@ enum { ACTIVATION_SOCKETS_MAX = 32 };
  * `err` if there are too many descriptors or one of them is not a listening or datagram socket. */
 int activation_begin(struct errmsg *err);
 
-/* Looks for a passed socket that is bound to `address`, or else for an unused one that is named
- * `name`. `type` is SOCK_STREAM or SOCK_DGRAM. Returns a duplicate descriptor that the caller owns,
- * or -1 if there is none and the caller must open its own socket. */
+/* Looks among the sockets from the service manager for one that is bound to `address`, or else for
+ * an unused one that is named `name`. `type` is SOCK_STREAM or SOCK_DGRAM. Returns a duplicate
+ * descriptor that the caller owns. Returns -1 if no socket matches, in which case the caller must
+ * open its own. */
 int activation_take(const char *name, int type, const struct sockaddr *address);
 
-/* Declares a port that the process always opens itself, so that activation_explain_failure can
- * report a passed socket that occupies it. */
+/* Declares a port that the process always opens itself. If a socket from the service manager
+ * occupies this port, activation_explain_failure can then report the conflict. */
 void activation_note_port(const char *name, int type, const char *ip, uint16_t port);
 
 /* Call it after a failed start. If the passed sockets conflict with the configuration, replaces
  * `err` with a message that names the socket unit, rejects all waiting clients and returns true. */
 bool activation_explain_failure(struct errmsg *err);
 
-/* Call it after a successful start. Logs an error for each socket that was not taken. */
+/* Call this function after a successful start. It logs an error for each socket from the service
+ * manager that activation_take has not returned. */
 void activation_end(void);
 
-/* Rejects the clients that wait at sockets that were not taken. Call it periodically after
- * activation_end. */
+/* Rejects the clients that wait at unused sockets from the service manager. Call this function
+ * periodically after activation_end. */
 void activation_tick(void);
 
 #endif

@@ -15,9 +15,9 @@
 bool address_split(struct slice text, struct slice *host, struct slice *port);
 
 /* Parses an address from the configuration into a NUL-terminated host and a port number. An address
- * without a port gets `default_port`, and such an IPv6 address needs no brackets. Returns false if
- * the address is malformed, if the host is empty or does not fit in `host_bytes`, or if the port is
- * not between 1 and 65535. */
+ * without a port gets `default_port`. An IPv6 address needs brackets only if a port follows.
+ * Returns false if the address is malformed, if the host is empty or does not fit in `host_bytes`,
+ * or if the port is not between 1 and 65535. */
 bool address_parse(const char *text, uint16_t default_port, char *host, size_t host_bytes,
                    uint16_t *port);
 

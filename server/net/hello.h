@@ -23,8 +23,8 @@ bool hello_get(struct slice payload, struct link_identity *out);
 bool hello_is_ip(const char *text);
 
 /* Returns true if two servers are in the same datacenter and cluster. A server without a cluster ID
- * matches any cluster. Otherwise, returns false and writes a reason that can be logged on both
- * sides. */
+ * matches any cluster. On a mismatch, returns false and writes an explanation to `reason`. The text
+ * is suitable for the logs of both servers. */
 bool hello_fits(const struct link_identity *self, const struct link_identity *peer, char *reason,
                 size_t reason_bytes);
 

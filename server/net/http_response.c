@@ -24,8 +24,8 @@ static int answer_on_status(llhttp_t *parser, const char *at, size_t length)
     return 0;
 }
 
-/* Long header names are truncated. They still cannot match, because the names of interest are
- * shorter than the limit. */
+/* Long header names are truncated. A truncated name cannot be mistaken for Location or
+ * X-Consul-Index, because both are shorter than the limit. */
 static int answer_on_field(llhttp_t *parser, const char *at, size_t length)
 {
     struct answer *answer = parser->data;

@@ -47,7 +47,9 @@ struct link {
     bool failing;     /* link_fail is running. */
     int handles_open; /* Number of libuv handles, requests and streams that point to this link. */
     uint32_t reconnect_ms;
-    unsigned tries; /* Selects the next of a host name's addresses. */
+    /* Counts connection attempts, so that each attempt uses the next IP address of the host
+     * name. */
+    unsigned tries;
     struct stream stream;
     uv_timer_t timer; /* Handshake timeout or reconnect delay. */
     uv_getaddrinfo_t resolve;
@@ -555,8 +557,8 @@ static void link_connect(struct link *link, const struct sockaddr *address)
     }
 }
 
-/* Picks the next address in rotation, because the peer may not listen on every address of a name
- * such as "localhost". */
+/* Picks the host name's next IP address in rotation. A name such as "localhost" can have several
+ * addresses, and the peer may not listen on all of them. */
 static const struct addrinfo *link_choose_address(struct link *link, const struct addrinfo *found)
 {
     const struct addrinfo *it = found;
@@ -651,7 +653,8 @@ void link_identity_changed(struct link *link)
         (link->state == LINK_GREETING && link->listener != NULL)) {
         return; /* No hello has been sent yet. */
     }
-    link_send_hello(link); /* Send this before the check, so that both sides can log a mismatch. */
+    /* Send the hello before checking the peer, so that both sides can log a mismatch. */
+    link_send_hello(link);
     if (link_is_up(link)) {
         (void)link_check_peer(link);
     }

@@ -42,8 +42,8 @@ enum {
     LINK_RECONNECT_MS_MAX = 1000,
     /* The connection fails if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT). */
     LINK_UNACKNOWLEDGED_MS = 10000,
-    /* Idle time before TCP keepalive probes, and the interval between them. An incoming link needs
-     * the probes because it may never send data of its own. */
+    /* Idle time before the first TCP keepalive probe, and the interval between probes. An incoming
+     * link may never send data, so only these probes can detect that its peer is gone. */
     LINK_KEEPALIVE_S = 5,
 };
 
@@ -79,15 +79,16 @@ struct link_handlers {
     void (*on_frame)(void *context, struct link *link, uint8_t type, struct slice payload);
     /* An outgoing link failed to connect and will try again. May be NULL. */
     void (*on_failed)(void *context, struct link *link, const char *reason);
-    /* One side has refused the other, because of a datacenter or cluster mismatch or because the
-     * peer called link_reject. The link then fails in the usual way. May be NULL. */
+    /* Called when one side has refused the other. The cause is a datacenter or cluster mismatch, or
+     * a call to link_reject on the peer. The link then fails like any other broken link. May be
+     * NULL. */
     void (*on_refused)(void *context, struct link *link, const char *reason);
 };
 
-/* Creates an outgoing link to `address` ("host", "host:port" or "[v6]:port"). The link reconnects
- * with backoff whenever it is down, until link_free. `self` and `handlers` are borrowed for its
- * lifetime. Returns 0, or fills `err` and returns STORE_ENOMEM or, for an invalid address,
- * STORE_EIO. */
+/* Creates an outgoing link to `address` ("host", "host:port" or "[v6]:port"). Whenever the link is
+ * down, it reconnects with backoff, until link_free is called. `self` and `handlers` are borrowed
+ * for the link's lifetime. Returns 0 on success. On failure, fills `err` and returns STORE_EIO if
+ * the address is invalid, or STORE_ENOMEM. */
 int link_dial(uv_loop_t *loop, const char *address, uint16_t default_port,
               const struct link_identity *self, const struct link_handlers *handlers,
               struct link **out, struct errmsg *err);

@@ -60,8 +60,8 @@ static void mux_put_frame(struct mux *mux, enum frame_type type, unsigned flags,
     buffer_append(&mux->out, header, sizeof(header));
 }
 
-/* Returns the last frame in `out` if it belongs to this channel and can still be amended, or else
- * NULL. */
+/* Returns the last frame in the output buffer if that frame belongs to this channel and is still
+ * unsent, so that it can be modified. Otherwise returns NULL. */
 static unsigned char *mux_last_frame(struct mux *mux, const struct mux_channel *channel)
 {
     return mux->last_id == channel->id && !mux->out.failed
@@ -280,8 +280,8 @@ static bool mux_fail(struct mux *mux, enum mux_reason reason)
     return false;
 }
 
-/* Accepts or refuses a channel that the peer opens. Returns false if opening it violates the
- * protocol. */
+/* Accepts or refuses a channel that the peer opens. Returns false if the peer violated the protocol
+ * by opening this channel. */
 static bool mux_accept(struct mux *mux, uint32_t id)
 {
     struct mux_channel *channel = NULL;

@@ -60,7 +60,7 @@ struct mux_handlers {
     struct mux_channel *(*on_open)(void *context);
     /* Delivers one or more bytes, borrowed for the call. Call mux_taken once they are consumed. */
     void (*on_data)(void *context, struct mux_channel *channel, struct slice bytes);
-    /* send_bytes has grown. */
+    /* Called when the channel's send window (send_bytes) has grown. */
     void (*on_window)(void *context, struct mux_channel *channel);
     void (*on_end)(void *context, struct mux_channel *channel, enum mux_end end);
     void (*on_go_away)(void *context, uint32_t reason);
@@ -71,8 +71,9 @@ struct mux {
     void *context;
     /* Bytes to send. The caller removes them from the front and calls mux_sent. */
     struct buffer out;
-    size_t last_at;   /* Offset in `out` of the last frame. */
-    uint32_t last_id; /* Channel ID of that frame, or 0 if it can no longer be amended. */
+    size_t last_at; /* Offset in `out` of the last frame. */
+    /* Channel ID of the last frame in `out`, or 0 if that frame can no longer be modified. */
+    uint32_t last_id;
 
     struct mux_channel **buckets; /* Hash table of channels by ID. */
     size_t bucket_count;          /* A power of two, or 0. */
@@ -103,7 +104,8 @@ void mux_deinit(struct mux *mux);
  * protocol or memory has run out. The caller must then close the connection. After a protocol
  * violation, `out` ends with a go-away frame for the peer. */
 bool mux_feed(struct mux *mux, struct slice bytes);
-/* Call this after taking bytes from `out`, so that frames already written are no longer amended. */
+/* Call this function after taking bytes from `out`. The multiplexer may otherwise still modify its
+ * last frame, although that frame has already been sent. */
 void mux_sent(struct mux *mux);
 
 /* Opens a channel. Returns false if the peer accepts no new channels, too many are open, the IDs
@@ -112,8 +114,8 @@ bool mux_open(struct mux *mux, struct mux_channel *channel);
 /* Appends a copy of `bytes` to `out` as data for the channel. The size must not exceed
  * channel->send_bytes. A failed allocation sets out.failed. */
 void mux_write(struct mux *mux, struct mux_channel *channel, struct slice bytes);
-/* Reports that `bytes` received bytes have been consumed, which lets the peer send that many
- * more. */
+/* Reports that the caller has consumed `bytes` bytes of the channel's input. The peer may then send
+ * that many more. */
 void mux_taken(struct mux *mux, struct mux_channel *channel, size_t bytes);
 /* Half-closes the channel, telling the peer that no more data will be sent. Further calls do
  * nothing. */

@@ -19,7 +19,7 @@ enum {
 
 enum mux_conn_state {
     MUX_CONN_CONNECTING,
-    MUX_CONN_HELLO,    /* Waiting for the peer's hello, or for its reply to the local one. */
+    MUX_CONN_HELLO,    /* Waiting for the peer's hello, or for the peer's reply to our hello. */
     MUX_CONN_UP,       /* Exchanging frames. */
     MUX_CONN_REFUSING, /* The hello was refused. Input is discarded until the peer closes. */
     MUX_CONN_DOWN,     /* The socket is closed, but channels may still be open. */
@@ -152,7 +152,8 @@ static void channel_break(struct stream *stream, int error)
     }
     channel->error = (short)error;
     channel_fail_writes(channel, error);
-    if (!channel->ended) { /* Input that is complete stays readable. */
+    /* If the peer had finished sending, the buffered input stays readable. */
+    if (!channel->ended) {
         channel_drop_held(stream);
     }
     channel_set_due(stream);
@@ -215,8 +216,8 @@ static void channel_pump(struct stream *stream)
     }
 }
 
-/* Delivers `*bytes` to the channel's owner for as long as it keeps reading, and advances the
- * slice. */
+/* Delivers `*bytes` to the channel's owner for as long as the owner keeps reading. Advances
+ * `*bytes` past the delivered data. */
 static void channel_feed(struct stream *stream, struct slice *bytes)
 {
     struct stream_channel *channel = &stream->uv.channel;
@@ -241,7 +242,8 @@ static void channel_feed(struct stream *stream, struct slice *bytes)
     }
 }
 
-/* Buffers input that the owner is not reading now. Flow control limits this to one window. */
+/* Buffers input that the channel's owner is not reading now. Flow control limits the amount to the
+ * size of the receive window. */
 static void channel_hold(struct stream *stream, struct slice bytes)
 {
     struct stream_channel *channel = &stream->uv.channel;
@@ -301,7 +303,7 @@ static void channel_take_turn(struct stream *stream)
         write->on_written(write, write->uv.channel.status);
     }
     if (!stream->open) {
-        channel_leave_list(stream); /* A callback above may have queued it again. */
+        channel_leave_list(stream); /* A callback above may have queued the channel again. */
         channel_drop_held(stream);
         stream->closing = false;
         conn->stream_count--;
@@ -649,7 +651,7 @@ static struct slice mux_conn_take_hello(struct mux_conn *conn, struct slice byte
         assert((size_t)rc <= conn->hello.size);
         mux_conn_set_state(conn, MUX_CONN_UP);
         mux_ping(&conn->mux); /* The ping tells the peer that its hello was accepted. */
-        /* The hello ends within `bytes`, so the leftover is a suffix of `bytes`. */
+        /* The hello ends within `bytes`, so any data after the hello is at the end of `bytes`. */
         const size_t left = conn->hello.size - (size_t)rc;
 
         buffer_deinit(&conn->hello);
@@ -830,8 +832,8 @@ uint64_t mux_conn_unanswered_ms(const struct mux_conn *conn)
     return conn->asked_ms == 0 ? 0 : duration_since_ms(conn->asked_ms, uv_now(conn->owner->loop));
 }
 
-/* This is not inline, because compilers warn when they can see that an allocation is smaller than
- * its type. */
+/* This function allocates only part of a struct. It is not inline, because compilers warn when they
+ * can see that an allocation is smaller than its type. */
 void *mux_conn_channel_owner(size_t offset)
 {
     return calloc(1, offset + STREAM_CHANNEL_BYTES);
@@ -878,8 +880,9 @@ void mux_conn_end(struct mux_conn *conn)
 
 /* --- groups of connections --- */
 
-/* Pings a silent peer and enforces the timeouts. `late` means that this process has been stalled.
- * No timeout is enforced then, because replies may be waiting unread in the socket. */
+/* Pings the peer if it has been silent, and enforces the timeouts. `late` means that this process
+ * has been stalled. No timeout is enforced then, because replies may be waiting unread in the
+ * socket. */
 static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
 {
     const uint64_t silent_ms = conn->mux.channel_count > 0 ? MUX_CONN_SILENT_MS : MUX_CONN_IDLE_MS;
@@ -936,7 +939,7 @@ static void mux_conns_on_prepare(uv_prepare_t *prepare)
     struct mux_conn *conn;
 
     while ((conn = TAILQ_FIRST(&conns->due)) != NULL) {
-        /* This also does any work that it schedules for the same connection. */
+        /* This call also handles any new work that arises for the same connection while it runs. */
         mux_conn_take_turn(conn);
         TAILQ_REMOVE(&conns->due, conn, turn);
         assert(TAILQ_FIRST(&conns->due) != conn);

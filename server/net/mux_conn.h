@@ -27,13 +27,15 @@ enum {
      * closed. */
     MUX_CONN_CONTROL_BYTES_MAX = 1024 * 1024,
     /* Maximum amount of input that one connection buffers for channels that are not being read. A
-     * channel that would exceed it is reset. */
+     * channel is reset if its input would exceed this limit. */
     MUX_CONN_HELD_BYTES_MAX = 64 * 1024 * 1024,
     /* Maximum size of the hello on a multiplexed connection. */
     MUX_CONN_HELLO_BYTES_MAX = 1024,
     MUX_CONN_TICK_MS = 1000,
-    MUX_CONN_SILENT_MS = 2000, /* Silence after which the peer is pinged while channels are open. */
-    MUX_CONN_IDLE_MS = 10000, /* Silence after which the peer is pinged while no channel is open. */
+    /* While channels are open, the peer is pinged after it has been silent for this long. */
+    MUX_CONN_SILENT_MS = 2000,
+    /* While no channel is open, the peer is pinged after it has been silent for this long. */
+    MUX_CONN_IDLE_MS = 10000,
     /* The connection is closed if nothing arrives this long after a ping. */
     MUX_CONN_ANSWER_MS = 4000,
     MUX_CONN_CONNECT_MS = 5000, /* Timeout for connecting, and again for the hello. */
@@ -63,8 +65,8 @@ struct mux_conn_handlers {
     /* For mux_conn_connect: the peer has accepted the hello, and channels can be opened. */
     void (*on_up)(struct mux_conn *conn);
     /* For mux_conn_take: parses the bytes that precede the first frame. Returns the size of the
-     * hello, 0 if more input is needed, or a negated enum mux_reason to refuse the peer with. NULL
-     * if the protocol has no hello. */
+     * hello, or 0 if more input is needed. To refuse the peer, returns a negated enum mux_reason.
+     * This callback is NULL if the protocol has no hello. */
     int (*on_hello)(struct mux_conn *conn, struct slice bytes);
     /* The peer opens a channel. Call mux_conn_accept from this callback, or the channel is
      * refused. */
@@ -78,8 +80,8 @@ struct mux_conn_handlers {
 
 /* Initializes an empty group, which must be closed with mux_conns_close. Cannot fail. */
 void mux_conns_init(struct mux_conns *conns, uv_loop_t *loop);
-/* Closes all connections of the group. Their channels fail, and must still be closed by their
- * owners. `on_closed` is called after that, once `conns` may be freed. */
+/* Closes all connections of the group. Their channels fail, but each channel must still be closed
+ * by its owner. `on_closed` is called when all channels are closed. `conns` may then be freed. */
 void mux_conns_close(struct mux_conns *conns, void (*on_closed)(struct mux_conns *conns));
 
 /* Connects to a server port and sends a copy of `hello` before the first frame. `handlers` is
@@ -97,17 +99,20 @@ struct mux_conn *mux_conn_take(struct mux_conns *conns, struct stream *from,
 void *mux_conn_context(const struct mux_conn *conn);
 /* Returns the number of open channels. */
 size_t mux_conn_channel_count(const struct mux_conn *conn);
-/* Returns how many milliseconds ago the peer was pinged, if nothing has arrived since; else 0. */
+/* Returns the milliseconds since the peer was pinged. Returns 0 if no ping is outstanding, which is
+ * the case once any data has arrived. */
 uint64_t mux_conn_unanswered_ms(const struct mux_conn *conn);
 
-/* Allocates a zeroed struct whose last member, at `offset`, is a stream that is only ever used as a
- * channel. Only STREAM_CHANNEL_BYTES of that stream are allocated. Release it with free. Returns
- * NULL if memory runs out. */
+/* Allocates a zeroed struct whose last member is a struct stream at `offset`. That stream may be
+ * used only as a channel, because only its first STREAM_CHANNEL_BYTES are allocated. Release the
+ * struct with free(). Returns NULL if memory runs out. */
 void *mux_conn_channel_owner(size_t offset);
-/* Opens a channel in `stream`, which may be uninitialized and needs STREAM_CHANNEL_BYTES. The
- * channel can be read and written immediately. If the peer aborts it, the error is UV_ECONNREFUSED
- * when the peer has not seen any of its data, and UV_ECONNRESET otherwise. Returns false if the
- * connection cannot open another channel, and `stream` then needs no close. */
+/* Opens a channel in `stream`. The stream may be uninitialized, and only its first
+ * STREAM_CHANNEL_BYTES need to be allocated. The channel can be read and written immediately.
+ * Returns false if the connection cannot open another channel. `stream` then needs no close.
+ *
+ * If the peer aborts the channel without having seen any of its data, the stream fails with
+ * UV_ECONNREFUSED. Any other abort gives UV_ECONNRESET. */
 bool mux_conn_open(struct mux_conn *conn, struct stream *stream,
                    const struct stream_handlers *handlers, void *context);
 /* Accepts the peer's new channel into `stream`, which is set up as by mux_conn_open. Call it only
@@ -116,8 +121,8 @@ void mux_conn_accept(struct mux_conn *conn, struct stream *stream,
                      const struct stream_handlers *handlers, void *context);
 /* Refuses new channels from now on, and notifies the peer. Open channels continue. */
 void mux_conn_go_away(struct mux_conn *conn);
-/* Closes the connection without calling on_down, after which it frees itself. Its channels fail,
- * and must still be closed by their owners. */
+/* Closes the connection without calling on_down. The connection then frees itself. Its channels
+ * fail, but each channel must still be closed by its owner. */
 void mux_conn_end(struct mux_conn *conn);
 
 /* --- for stream.c: the channel variants of its functions --- */

@@ -35,17 +35,18 @@ struct port_guest {
     struct port *port;
     struct stream stream;
     uint64_t since_ms;
-    bool waits;  /* The guest is in port->silent. */
+    bool waits;  /* The connection is in the list port->silent. */
     bool keyed;  /* The peer has proved that it has the gossip key. */
     size_t size; /* Number of bytes in `said`. */
-    /* The first byte, followed by a proof if it is PORT_BYTE_KEY. */
+    /* The connection's first byte. If that byte is PORT_BYTE_KEY, it is followed by proof that the
+     * peer has the gossip key. */
     char said[1 + TLS_PROOF_BYTES];
 };
 
 struct port {
     uv_loop_t *loop;
     struct stream_listener listener;
-    uv_timer_t timer; /* Timeout of the oldest guest in `silent`. */
+    uv_timer_t timer; /* Timeout for the oldest connection in `silent`. */
     TAILQ_HEAD(, port_guest) silent;
     size_t silent_count;
     LIST_HEAD(, port_client) clients[PORT_BUCKETS];
@@ -57,7 +58,7 @@ struct port {
         void *context;
     } protocols[UINT8_MAX + 1]; /* Indexed by protocol byte. */
     bool freed;
-    size_t references; /* One for each handle, guest and client. */
+    size_t references; /* One for each libuv handle, port_guest and port_client. */
 };
 
 static void port_release(struct port *port)
@@ -85,8 +86,9 @@ static void port_log_refusal(struct port *port, const struct stream *stream, con
 
 /* --- addresses --- */
 
-/* Returns false for a connection without a certificate once a reload has enabled verify_incoming.
- * Such a connection could otherwise stay open for months. */
+/* Returns whether an open connection is still authorized. A connection without a certificate is no
+ * longer authorized once a reload has enabled verify_incoming. Without this check, such a
+ * connection could stay open for months. */
 static bool client_holds(const struct stream_lease *lease, const struct stream *stream)
 {
     const struct port_client *client = (const struct port_client *)(const void *)lease;
@@ -246,7 +248,7 @@ static void guest_secure(struct port_guest *guest, bool by_key)
     }
 }
 
-/* Returns the reason why the guest may not use this protocol, or NULL if it may. */
+/* Returns the reason why the connection may not use this protocol, or NULL if it may. */
 static const char *guest_objection(const struct port_guest *guest, uint8_t protocol)
 {
     const struct trust *trust = guest->port->trust;
@@ -288,7 +290,8 @@ static void guest_hand_over(struct port_guest *guest, uint8_t protocol)
     if (port->protocols[protocol].take != NULL) {
         port->protocols[protocol].take(port->protocols[protocol].context, &guest->stream);
     }
-    guest_end(guest); /* This does not affect a connection that was taken over. */
+    /* If the protocol's handler has taken over the connection, the connection stays open. */
+    guest_end(guest);
 }
 
 static void guest_on_read(struct stream *stream, ssize_t count)

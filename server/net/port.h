@@ -15,8 +15,8 @@
 
 enum {
     PORT_SILENT_MS = 5000, /* Timeout for the protocol byte, including any TLS handshake. */
-    /* Maximum number of connections that have not yet sent their protocol byte. Another one closes
-     * the oldest. */
+    /* Maximum number of connections that have not yet sent their protocol byte. When a further
+     * connection arrives, the oldest of them is closed. */
     PORT_SILENT_MAX = 128,
     PORT_PER_ADDRESS = 100, /* Default for limits.rpc_max_conns_per_client. */
 };
@@ -27,8 +27,8 @@ enum {
     PORT_BYTE_CALLS = 0,    /* Consul's RPC (server/rpc). */
     PORT_BYTE_YAMUX = 4,    /* Consul's RPC over yamux. */
     PORT_BYTE_SNAPSHOT = 5, /* Consul's snapshot save and restore. */
-    /* TLS that is authenticated with the gossip key. Inside TLS, this byte introduces a proof from
-     * tls_prove. */
+    /* Starts TLS that is authenticated with the gossip key. If this byte is sent inside TLS
+     * instead, it is followed by proof that the peer has the key (see tls_prove). */
     PORT_BYTE_KEY = 'K',
     PORT_BYTE_LINK = 'P',  /* A link between servers (link.h). */
     PORT_BYTE_AGENT = 'A', /* The requests of a client agent (mux_conn.h). */
@@ -44,7 +44,8 @@ struct trust {
     char server_name[512];         /* For example "server.dc1.consul". */
     struct tls_context *keyed;     /* Context for tls_keyed_new, or NULL without a gossip key. */
     struct tls_keys keys;
-    /* Incoming connections need the gossip key, unless verify_incoming is set. */
+    /* Incoming connections must authenticate with the gossip key. This does not apply if
+     * verify_incoming is set. */
     bool key_incoming;
     bool key_outgoing;        /* Outgoing connections authenticate with the gossip key. */
     struct cidr_list allowed; /* Networks that may connect. */
@@ -53,18 +54,18 @@ struct trust {
     struct sockaddr_storage source;
 };
 
-/* Like stream_connect, for a server port. on_connect is called once the server has been
- * authenticated as `trust` requires, and the caller then sends its protocol byte. `trust` is
- * borrowed, and NULL means no encryption. Returns 0 or a libuv error code; stream_close is required
- * either way. */
+/* Like stream_connect, but for connecting to a server port. on_connect is called once the server
+ * has been authenticated as `trust` requires. The caller then sends its protocol byte. `trust` is
+ * borrowed, and NULL means no encryption. Returns 0 or a libuv error code. The caller must call
+ * stream_close in both cases. */
 int port_connect(const struct trust *trust, struct stream *stream, uv_loop_t *loop,
                  const struct sockaddr *address, const struct stream_handlers *handlers,
                  void *context);
 
 struct port;
 
-/* Receives a connection whose protocol byte, and nothing more, has been read. The callback must
- * take it over with stream_take before it returns, or the connection is closed. */
+/* Receives a new connection. Only the protocol byte has been read from it. The callback must take
+ * over the connection with stream_take before returning. Otherwise the connection is closed. */
 typedef void (*port_take)(void *context, struct stream *stream);
 
 /* Starts listening. Returns 0 and stores the port in `*out`, to be freed with port_free. On
@@ -80,8 +81,9 @@ void port_guard(struct port *port, const struct trust *trust);
 void port_limit(struct port *port, uint32_t per_address_max);
 /* Returns the bound port number. Tests need it because they listen on port 0. */
 uint16_t port_number(const struct port *port);
-/* Stops listening and closes the connections that have not been taken over. The others continue,
- * and the memory is released after the last one has closed. Accepts NULL. */
+/* Stops listening and closes the connections that no protocol handler has taken over yet. The other
+ * connections stay open. The port's memory is released after the last of them has closed. Accepts
+ * NULL. */
 void port_free(struct port *port);
 
 #endif

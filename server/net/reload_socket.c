@@ -13,7 +13,8 @@
 enum { RELOAD_DONE = '+', RELOAD_FAILED = '-' };
 enum { RELOAD_TIMEOUT_S = 60 };
 
-/* Returns a new socket and the address of `path`, or -1 with `err`. */
+/* Returns a new socket and stores the socket address for `path` in `*address`. On failure, returns
+ * -1 and fills `err`. */
 static int reload_socket_new(const char *path, struct sockaddr_un *address, struct errmsg *err)
 {
     *address = (struct sockaddr_un){.sun_family = AF_UNIX};
@@ -97,7 +98,8 @@ int reload_socket_request(const char *path, struct errmsg *err)
     if (fd < 0) {
         return -1;
     }
-    /* Binding to the family alone gives the socket an address for the response; see unix(7). */
+    /* Bind with only the address family, so that Linux assigns an address to which the response can
+     * be sent. See "autobind" in unix(7). */
     if (bind(fd, (struct sockaddr *)&address, sizeof(address.sun_family)) != 0 ||
         setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof(timeout)) != 0 ||
         connect(fd, (struct sockaddr *)&address, sizeof(address)) != 0 ||

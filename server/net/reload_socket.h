@@ -2,8 +2,8 @@
 #define SERVER_NET_RELOAD_SOCKET_H
 
 /* A Unix datagram socket on which the service manager requests a reload and receives the result.
- * SIGHUP cannot report a result, and the HTTP API may need a token and a certificate. The
- * permissions of the socket file are the only access control. */
+ * The two alternatives are unsuitable: SIGHUP cannot report a result, and the HTTP API may need a
+ * token and a certificate. The permissions of the socket file are the only access control. */
 
 #include <stdbool.h>
 #include <uv.h>
@@ -29,8 +29,9 @@ int reload_socket_open(struct reload_socket *server, uv_loop_t *loop, const char
  * valid until the loop has run again. */
 void reload_socket_close(struct reload_socket *server);
 
-/* Requests a reload at `path` and blocks until it is done, for a minute at most. Returns 0, or -1
- * with `err`, which holds the agent's reason if the agent rejected its configuration. */
+/* Requests a reload through the socket at `path`, and blocks until the reload is done, for a minute
+ * at most. Returns 0 on success. On failure, returns -1 and fills `err`. If the agent rejected its
+ * configuration, `err` holds the agent's reason. */
 int reload_socket_request(const char *path, struct errmsg *err);
 
 #endif

@@ -18,7 +18,8 @@
 
 enum {
     STREAM_CIPHER_BYTES = 64 * 1024, /* Size of one socket read with TLS. */
-    STREAM_PLAIN_BYTES = 64 * 1024,  /* Most plaintext that one stream_try_write encrypts. */
+    /* Maximum amount of plaintext that one stream_try_write encrypts. */
+    STREAM_PLAIN_BYTES = 64 * 1024,
 };
 
 /* A write that owns its data. */
@@ -85,8 +86,8 @@ static void stream_on_connect(uv_connect_t *connect, int status)
 
 enum address_scope { SCOPE_NONE, SCOPE_LOOPBACK, SCOPE_NETWORK };
 
-/* SCOPE_NONE stands for anything that is not one host's address in its own family: a wildcard, an
- * IPv4-mapped IPv6 address, a Unix socket. */
+/* Classifies an address as loopback or network. Returns SCOPE_NONE for a wildcard, an IPv4-mapped
+ * IPv6 address or a Unix socket. */
 static enum address_scope address_scope(const struct sockaddr *address)
 {
     if (address->sa_family == AF_INET) {
@@ -127,8 +128,9 @@ static int stream_bind(struct stream *stream, const struct sockaddr *source)
     if (fd < 0) {
         return uv_translate_sys_error(errno);
     }
-    /* Let connect() choose the port, so that connections to different peers can share one. Without
-     * the option, bind() still works but reserves a port for each connection. */
+    /* Let connect() choose the source port, so that connections to different peers can share a
+     * port. If this option is unavailable, bind() still works but reserves a port for each
+     * connection. */
     (void)setsockopt(fd, IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, &on, sizeof(on));
     const int rc = bind(fd, source, size) == 0 ? uv_tcp_open(&stream->uv.tcp, fd)
                                                : uv_translate_sys_error(errno);
@@ -447,7 +449,8 @@ static void stream_shake_hands(struct stream *stream, int status)
     struct buffer cipher = {0};
     int rc = status == 0 ? tls_shake_hands(stream->tls) : status;
 
-    tls_take_output(stream->tls, &cipher); /* After a failure, this is the alert. */
+    /* After a failure, the output is the TLS alert for the peer. */
+    tls_take_output(stream->tls, &cipher);
     status = stream_put(stream, &cipher);
     rc = rc == 0 || rc == UV_EAGAIN ? (status == 0 ? rc : status) : rc;
     if (rc == UV_EAGAIN) {
@@ -499,8 +502,9 @@ int stream_read_start(struct stream *stream)
     const int rc = uv_read_start(&stream->uv.stream, stream_on_alloc, stream_on_read);
 
     if (rc == 0 && stream->tls != NULL && tls_holds_input(stream->tls)) {
-        /* TLS has buffered input, and the socket may never become readable again. Queue an empty
-         * write, whose callback delivers that input from the event loop. */
+        /* The TLS session has buffered input, and the socket may never become readable again. Queue
+         * an empty write. Its completion callback delivers the buffered input from the event
+         * loop. */
         return stream_queue(stream, &nothing, 0, NULL);
     }
     return rc;
@@ -522,7 +526,7 @@ int stream_secure(struct stream *stream, struct tls *tls)
     assert(stream->tls == NULL || stream->announcement != 0);
     assert(!stream->reading);
     stream->tls = tls;
-    /* A client produces its first message here, and a server just waits. */
+    /* A TLS client produces its first handshake message here. A TLS server just waits. */
     int rc = tls_shake_hands(tls);
 
     assert(rc != 0);

@@ -26,17 +26,18 @@ struct stream;
 struct tls;
 struct mux_conn;
 
-/* Callbacks of a stream. No function in this header calls them directly, and each of them may close
- * the stream. The owner must still close the stream after an error. */
+/* Callbacks of a stream. They are never called from inside a function in this header. Any callback
+ * may close the stream. The owner must still close the stream after an error. */
 struct stream_handlers {
     /* Reports the result of stream_connect, 0 or an error. Accepted streams can leave it NULL. */
     void (*on_connect)(struct stream *stream, int status);
-    /* Reports the result of stream_secure, 0 or an error. May be NULL if that is never called. */
+    /* Reports the result of stream_secure, 0 or an error. May be NULL if stream_secure is never
+     * called. */
     void (*on_secure)(struct stream *stream, int status);
     /* Returns the buffer for the next read. If it is empty, on_read receives UV_ENOBUFS. */
     uv_buf_t (*on_alloc)(struct stream *stream);
-    /* Reports that `count` bytes, possibly zero, have been read into that buffer. UV_EOF means that
-     * the peer has finished sending, and other negative values are errors. */
+    /* Reports that `count` bytes, possibly zero, have been read into the buffer from on_alloc.
+     * UV_EOF means that the peer has finished sending. Other negative values are errors. */
     void (*on_read)(struct stream *stream, ssize_t count);
     /* stream_close has completed, and the stream's memory may be freed. */
     void (*on_close)(struct stream *stream);
@@ -63,7 +64,8 @@ struct stream_write {
 struct stream_channel {
     struct mux_channel mux;
     TAILQ_ENTRY(stream) turn; /* Entry in the connection's `turns` or `blocked` list. */
-    /* Finished writes that await on_written, and writes in progress. */
+    /* `written` holds the finished writes that await on_written. `writing` holds the writes in
+     * progress. */
     STAILQ_HEAD(, stream_write) written, writing;
     struct buffer *held; /* Input that arrived while reading was stopped, or NULL. */
     short error;         /* The libuv error that broke the channel, or 0. */
@@ -92,9 +94,12 @@ struct stream {
     bool closing;              /* on_close is pending. */
     bool secure;               /* The TLS handshake has completed. */
     uint8_t announcement;      /* The byte from stream_announce, or 0. */
-    bool admitted; /* The port has admitted the stream, so lease->holds is checked on each read. */
-    bool reading;  /* True between stream_read_start and stream_read_stop. */
-    /* Must be last, because a channel allocates only STREAM_CHANNEL_BYTES. */
+    /* The server port has accepted the connection, so each read checks with lease->holds that it is
+     * still authorized. */
+    bool admitted;
+    bool reading; /* True between stream_read_start and stream_read_stop. */
+    /* Must be the last member, because for a channel only the first STREAM_CHANNEL_BYTES of the
+     * struct are allocated. */
     union {
         uv_handle_t handle;
         uv_stream_t stream;
@@ -122,17 +127,19 @@ void stream_address_bytes(const struct sockaddr_storage *address, unsigned char 
 int stream_connect(struct stream *stream, uv_loop_t *loop, const struct sockaddr *address,
                    const struct stream_handlers *handlers, void *context);
 
-/* Like stream_connect, but the connection leaves from `source` (borrowed; its port must be 0). The
- * kernel chooses the source if `source` is NULL, zeroed or a wildcard, or if it cannot reach
- * `address` because the families differ or only `source` is a loopback address. Returns
- * UV_EADDRNOTAVAIL if this host does not have the address `source`. */
+/* Like stream_connect, but uses `source` as the local address. `source` is borrowed, and its port
+ * must be 0. The kernel chooses the local address instead in these cases:
+ * - `source` is NULL, zeroed or a wildcard.
+ * - `source` and `address` have different address families.
+ * - `source` is a loopback address and `address` is not.
+ * Returns UV_EADDRNOTAVAIL if `source` is not an address of this host. */
 int stream_connect_from(struct stream *stream, uv_loop_t *loop,
                         const struct sockaddr_storage *source, const struct sockaddr *address,
                         const struct stream_handlers *handlers, void *context);
 
-/* Starts a TLS handshake, and reports the result to on_secure. Reading must be stopped, and the
- * caller must not read or write until then. Takes ownership of `tls` (see tls.h), even on failure.
- * Returns 0 or an error. */
+/* Starts a TLS handshake and reports the result to on_secure. Reading must be stopped before the
+ * call. The caller must not read or write until on_secure is called. Takes ownership of `tls` (see
+ * tls.h), even on failure. Returns 0 or an error. */
 int stream_secure(struct stream *stream, struct tls *tls);
 
 /* Makes a new connection send the nonzero `byte` and then start TLS. Call it directly after
@@ -203,8 +210,9 @@ struct stream_listener {
     void (*on_connection)(struct stream_listener *listener, int status);
     void (*on_close)(struct stream_listener *listener);
     void *context; /* For the owner's use. */
-    /* The remaining members are private. `spare` accepts a refused connection just to close it,
-     * because libuv accepts no further connections while one is left pending. */
+    /* The remaining members are private. `spare` is used to accept and immediately close a refused
+     * connection. This is necessary because libuv accepts no further connections while one is left
+     * pending. */
     uv_tcp_t spare;
     bool spare_closing;
     bool spare_again; /* Another refused connection is waiting for `spare`. */
@@ -222,9 +230,9 @@ int stream_listen_on(struct stream_listener *listener, uv_loop_t *loop, int fd, 
  * until on_close. Returns 0 or an error; stream_close is required either way. */
 int stream_accept(struct stream_listener *listener, struct stream *stream,
                   const struct stream_handlers *handlers, void *context);
-/* Moves the connection of `from`, with its TLS session and lease, to `stream`, and closes `from`.
- * `from` must not be reading or have writes in progress. Returns 0 or an error; `stream` needs
- * stream_close either way. */
+/* Moves the connection from the stream `from` to `stream`, together with its TLS session and its
+ * stream_lease. Then closes `from`. `from` must not be reading or have writes in progress. Returns
+ * 0 or an error. The caller must close `stream` in both cases. */
 int stream_take(struct stream *stream, struct stream *from, const struct stream_handlers *handlers,
                 void *context);
 /* Closes the pending connection. It allocates nothing, so it also works when memory has run out. */

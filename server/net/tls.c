@@ -21,11 +21,13 @@ struct tls_context {
 
 struct tls {
     SSL *ssl;
-    BIO *in;                /* Encrypted input. Owned by `ssl`. */
-    BIO *out;               /* Encrypted output. Owned by `ssl`. */
-    bool begun;             /* Some input has arrived. */
-    bool spoken_to_in_http; /* The client sent plain HTTP and is still owed an error response. */
-    uint8_t mark;           /* The mark from tls_prove, or 0 if that was not called. */
+    BIO *in;    /* Encrypted input. Owned by `ssl`. */
+    BIO *out;   /* Encrypted output. Owned by `ssl`. */
+    bool begun; /* Some input has arrived. */
+    /* The client sent plain HTTP, and the error response has not been sent yet. */
+    bool spoken_to_in_http;
+    /* The byte to send before the proof of the key (see tls_prove), or 0 if no proof is sent. */
+    uint8_t mark;
     const struct tls_keys *keys;
     unsigned char identity[TLS_PROOF_BYTES]; /* PSK identity of the offered key. */
     struct errmsg problem;
@@ -277,8 +279,8 @@ struct tls *tls_client_new(struct tls_context *context, const char *server_name,
     return tls;
 }
 
-/* Lets the handshake continue despite an invalid certificate. tls_peer_is still sees the
- * failure. */
+/* Lets the handshake continue despite an invalid certificate. tls_peer_is still returns false for
+ * such a certificate. */
 static int tls_overlook(int verified, X509_STORE_CTX *store)
 {
     (void)verified;
@@ -312,7 +314,8 @@ static bool key_derive(struct slice key, struct slice use, unsigned char out[TLS
                                 (const unsigned char *)use.data, use.size, out, NULL) != NULL;
 }
 
-/* Returns the key from which `derived` was derived for `use`, or an empty slice if none matches. */
+/* Searches for the key that yields `derived` when it is derived for the purpose `use`. Returns that
+ * key, or an empty slice if none matches. */
 static struct slice key_find(const struct tls_keys *keys, struct slice use, const void *derived)
 {
     unsigned char ours[TLS_PROOF_BYTES];

@@ -12,15 +12,16 @@
 #include "kv/util/buffer.h"
 #include "kv/util/errmsg.h"
 
-/* CAs, certificate and settings. Creating one takes milliseconds, so reuse it. */
+/* The CAs, certificate and settings for TLS sessions. Creating a context takes milliseconds, so
+ * reuse it. */
 struct tls_context;
 struct tls; /* The TLS session of one connection. */
 
 /* Options for tls_context_new. The files are in PEM format, and each pointer may be NULL. */
 struct tls_options {
     const char *ca_file; /* File with the trusted CAs. */
-    /* Directory whose files are all trusted CAs. If it and ca_file are both NULL, the system's CAs
-     * are used. */
+    /* A directory in which every file is a trusted CA. If both this field and ca_file are NULL, the
+     * system's CAs are used. */
     const char *ca_folder;
     /* This side's certificate chain. A server needs one, and a client may be asked for one. */
     const char *certificate_file;
@@ -42,9 +43,9 @@ void tls_context_replace(struct tls_context *context, struct tls_context *from);
 /* Frees the context. Existing sessions are not affected. Accepts NULL. */
 void tls_context_free(struct tls_context *context);
 
-/* Returns the seconds until the context's own certificate expires or, if `authorities` is true,
- * until the last of its CAs does. The result is negative after expiry, and INT64_MAX if there is no
- * such certificate. */
+/* Returns the seconds until the context's own certificate expires. If `authorities` is true,
+ * returns the seconds until the last of the context's CAs expires. The result is negative after
+ * expiry, and INT64_MAX if there is no such certificate. */
 int64_t tls_context_seconds_left(const struct tls_context *context, bool authorities);
 /* Returns true if the context has a certificate that is valid for this host name. */
 bool tls_context_is_for(const struct tls_context *context, const char *name);
@@ -59,8 +60,8 @@ enum tls_callers { TLS_CALLERS_ANY, TLS_CALLERS_ASKED, TLS_CALLERS_VERIFIED };
 /* Creates a server session, or returns NULL if memory runs out. The context may be freed before the
  * session. */
 struct tls *tls_server_new(struct tls_context *context, enum tls_callers callers);
-/* Returns true if the peer has presented a certificate from a trusted CA that is valid for the host
- * name `name`. A NULL `name` accepts any name. Returns false if `tls` is NULL. */
+/* Returns true if the peer has presented a certificate that is signed by a trusted CA and matches
+ * the host name `name`. A NULL `name` accepts any name. Returns false if `tls` is NULL. */
 bool tls_peer_is(const struct tls *tls, const char *name);
 /* Frees a session that has not been passed to a stream. Accepts NULL. */
 void tls_free(struct tls *tls);
@@ -80,9 +81,9 @@ struct tls_keys {
 struct tls *tls_keyed_new(struct tls_context *context, const struct tls_keys *keys, bool connects);
 
 enum { TLS_PROOF_BYTES = 32 };
-/* Makes a certificate-based session send `mark` and a proof that this side has the first key,
- * directly after the handshake. The proof is valid for this session only (RFC 5705). `keys` is
- * borrowed until the handshake ends. */
+/* Makes a certificate-based session also prove that this side has the first of `keys`. Directly
+ * after the handshake, the session sends the byte `mark`, followed by the proof. The proof cannot
+ * be reused in another session (RFC 5705). `keys` is borrowed until the handshake ends. */
 void tls_prove(struct tls *tls, uint8_t mark, const struct tls_keys *keys);
 /* Returns true if `proof` was made by tls_prove for this session with one of `keys`. */
 bool tls_proof_valid(const struct tls *tls, const struct tls_keys *keys,

@@ -44,7 +44,8 @@ fi
 uid=${CONSUL_UID:-$(id -u consul)}
 gid=${CONSUL_GID:-$(id -g consul)}
 mkdir -p "$data_dir"
-# A new bind mount belongs to root. A read-only mount cannot be changed, but may be usable as it is.
+# A new bind mount belongs to root, so change its owner. That fails on a read-only mount, which may
+# be usable anyway.
 for dir in "$data_dir" "$config_dir"; do
     [ "$(stat -c %u "$dir")" = "$uid" ] || chown "$uid:$gid" "$dir" || true
 done

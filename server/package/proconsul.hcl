@@ -1,18 +1,20 @@
-# The agent reads every *.hcl and *.json of this folder; `proconsul validate /etc/proconsul.d` checks them.
-# /usr/share/doc/proconsul/docs/tutorial/getting-started.md leads through the first start.
+# The agent reads every *.hcl and *.json file in this directory.
+# Check the files with `proconsul validate /etc/proconsul.d`.
+# /usr/share/doc/proconsul/docs/tutorial/getting-started.md describes the first start.
 
 data_dir = "/var/lib/proconsul"
 
-# Every host names the servers, and has the same key, from `proconsul keygen`.
+# On every host, list the servers and set the same gossip key. Create the key with
+# `proconsul keygen`.
 #retry_join = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 #encrypt    = "..."
 
-# A host with several addresses says at which one the others reach it.
+# If this host has several addresses, set the one at which other hosts reach it.
 #bind_addr = "10.0.0.1"
 
-# The page, at http://127.0.0.1:8500/ui/.
+# The web UI, served at http://127.0.0.1:8500/ui/.
 ui = true
 
-# Three or five hosts are servers.
+# Run three or five of the hosts as servers.
 #server           = true
 #bootstrap_expect = 3

@@ -15,8 +15,8 @@
 #include "server/state/catalog_write.h"
 #include "server/state/command.h"
 
-/* A proposed command that is awaiting its result. The result may arrive after reconcile_stop(), in
- * which case `reconcile` is NULL. */
+/* A proposed command that is awaiting its result. If the result arrives after reconcile_stop(),
+ * `reconcile` is NULL. */
 struct reconcile_proposal {
     struct reconcile *reconcile;
     struct reconcile_proposal *next;
@@ -128,9 +128,9 @@ static void reconcile_on_sought(void *context, const char *failure)
     (void)failure; /* If the join succeeded, the node is now a member. Nothing else needs doing. */
 }
 
-/* Tries to join the address of a catalog node that gossip does not know, as happens when all
- * servers have been replaced. Each comparison tries only a few addresses, because one successful
- * join reveals all other members. */
+/* Tries to join the address of a catalog node that gossip does not know. Such nodes exist when all
+ * servers have been replaced, for example. Each comparison tries only a few addresses, because one
+ * successful join reveals all other members. */
 static void reconcile_seek(void *context, struct slice address)
 {
     struct reconcile *reconcile = context;
@@ -270,7 +270,7 @@ static enum reconcile_gossip_status reconcile_gossip_status(const struct member 
 }
 
 /* Returns when the member's current status began. The result is never earlier than this leader's
- * election, because it does not know the previous leader's times. */
+ * election, because this leader does not know the times that the previous leader recorded. */
 static uint64_t reconcile_since_ms(const struct reconcile *reconcile, const struct member *member)
 {
     return member->changed_ms > reconcile->leader_since_ms ? member->changed_ms
@@ -422,8 +422,7 @@ static void reconcile_on_timer(uv_timer_t *timer)
 
     assert(reconcile->running);
     reconcile_all(reconcile);
-    /* Never schedule the timer for now, so that the event loop can poll its sockets between two
-     * runs. */
+    /* Wait at least 1 ms, so that the event loop can poll its sockets between two runs. */
     reconcile_schedule(reconcile, reconcile->wake_ms + 1);
 }
 

@@ -1,9 +1,9 @@
 #ifndef SERVER_RECONCILE_RECONCILE_H
 #define SERVER_RECONCILE_RECONCILE_H
 
-/* Reconciles the catalog with the gossip membership. Every server reports the members that it
- * considers failed to the other servers. The leader maintains each member's catalog node and
- * serfHealth check, and the "consul" service of each server. */
+/* Reconciles the catalog with the gossip membership. Each server tells the other servers which
+ * members it considers failed. The leader maintains each member's catalog node and serfHealth
+ * check, and the "consul" service of each server. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -56,8 +56,10 @@ struct reconcile {
     uint64_t wake_ms; /* when the next comparison is due, for example because a grace period ends */
     struct reconcile_orphans orphans;  /* counted from this leader's election */
     struct reconcile_orphans surveyed; /* for the failure report, on every server */
-    size_t sought; /* Number of orphan nodes, in catalog order, whose addresses have been tried. */
-    size_t seen;   /* number of orphan nodes offered for a join in the current comparison */
+    /* Number of orphans (catalog nodes without a gossip member) whose addresses earlier comparisons
+     * have tried to join. The next comparison skips that many. */
+    size_t sought;
+    size_t seen; /* number of orphans that the current comparison has considered for a join */
 };
 
 /* Starts reconciliation with a copy of `options`. The first comparison runs in the next event loop

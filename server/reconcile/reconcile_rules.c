@@ -1,4 +1,4 @@
-/* Decides the status of members and compares them with the catalog. */
+/* Decides the status of each gossip member and compares it with the catalog. */
 
 #include "server/reconcile/reconcile_rules.h"
 
@@ -34,8 +34,8 @@ struct reconcile_verdict reconcile_judge(const struct reconcile_evidence *eviden
         verdict.status =
             evidence->leave_ends_sessions ? CATALOG_MEMBER_REMOVED : CATALOG_MEMBER_GONE;
     } else if (evidence->reporters > evidence->voters / 2) {
-        /* A majority may report the failure before this server's gossip does. The grace period has
-         * not started in that case. */
+        /* A majority may report the failure before this server's gossip detects it. In that case
+         * session_check_grace has not started to run. */
         verdict = reconcile_judge_failed(
             evidence, evidence->gossip_status == RECONCILE_FAILED ? evidence->since_ms : 0);
     } else if (evidence->gossip_status == RECONCILE_ALIVE) {
@@ -167,7 +167,8 @@ static struct catalog_service reconcile_service(const struct reconcile_member *m
     };
 }
 
-/* Reports a command that gives the member this status, unless the catalog already agrees. */
+/* Passes the caller a command that gives the member this status, unless the catalog already shows
+ * the status. */
 static void reconcile_member_is(struct reconcile_comparison *comparison,
                                 const struct reconcile_member *member,
                                 enum catalog_member_status status)
@@ -213,8 +214,8 @@ static void reconcile_member_is(struct reconcile_comparison *comparison,
 }
 
 /* Returns whether the serfHealth check of the member's own node is critical. Such a node must stay
- * critical until its agent has synced, because its old services may still name it as the
- * primary. */
+ * critical until its agent has synced its services, because outdated service records may still
+ * advertise the node as the primary. */
 static bool reconcile_is_critical(const struct reconcile_comparison *comparison,
                                   const struct reconcile_member *member)
 {
@@ -228,7 +229,7 @@ static bool reconcile_is_critical(const struct reconcile_comparison *comparison,
            catalog_check_is_critical(&check);
 }
 
-/* --- orphan nodes --- */
+/* --- orphans: catalog nodes without a gossip member --- */
 
 struct reconcile_orphan {
     uint64_t hash; /* hash of the node id */
@@ -243,8 +244,8 @@ static int reconcile_compare_orphans(const void *left, const void *right)
     return (a->hash > b->hash) - (a->hash < b->hash);
 }
 
-/* Records the node as an orphan and returns for how long it has been one. The time starts at the
- * first comparison that finds it. */
+/* Records that the node has no gossip member, and returns for how long that has been the case. The
+ * time counts from the first comparison that noticed it. */
 static uint64_t reconcile_missed_ms(struct reconcile_orphans *orphans, struct slice id,
                                     uint64_t now_ms)
 {
@@ -262,7 +263,8 @@ static uint64_t reconcile_missed_ms(struct reconcile_orphans *orphans, struct sl
     return now_ms - orphan.since_ms;
 }
 
-/* Ends a comparison. Orphans that it did not find again are forgotten. */
+/* Ends a comparison. Nodes that this comparison did not record as orphans are removed from the list
+ * of orphans. */
 static void reconcile_orphans_turn(struct reconcile_orphans *orphans)
 {
     const struct buffer known = orphans->known;
@@ -297,8 +299,8 @@ static bool reconcile_is_server(const struct reconcile_view *view, struct slice 
 }
 
 /* Returns the status for a node that gossip does not know, or 0 if it is too early to decide. The
- * leader waits because its view may be incomplete. For example, all servers may be new while the
- * client agents are still looking for them. */
+ * leader waits before deciding, because its member list may be incomplete. For example, all servers
+ * may be new, and the client agents may not have found them yet. */
 static enum catalog_member_status reconcile_missed(const struct reconcile_comparison *comparison,
                                                    const struct catalog_node *node)
 {
@@ -318,8 +320,8 @@ static enum catalog_member_status reconcile_missed(const struct reconcile_compar
                                                                           : CATALOG_MEMBER_FAILED;
 }
 
-/* Handles a catalog node that matches no member. Nodes without a serfHealth check are left alone,
- * because clients registered them and they never had a member. */
+/* Handles a catalog node that matches no member. A node without a serfHealth check is left alone.
+ * Such a node was registered through the API and never had a member. */
 static void reconcile_orphan(struct reconcile_comparison *comparison,
                              const struct catalog_node *node)
 {
@@ -364,8 +366,9 @@ static void reconcile_compare_members(struct reconcile_comparison *comparison)
     }
 }
 
-/* Looks for orphan nodes. It visits all nodes even after RECONCILE_SAID_MAX is reached, so that no
- * orphan loses its start time. */
+/* Looks for orphans, which are catalog nodes without a gossip member. The scan continues even after
+ * RECONCILE_SAID_MAX is reached. Otherwise the remaining orphans would lose the time at which they
+ * were first found. */
 static void reconcile_compare_nodes(struct reconcile_comparison *comparison)
 {
     struct catalog_scan scan;

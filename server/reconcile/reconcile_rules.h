@@ -2,7 +2,8 @@
 #define SERVER_RECONCILE_RECONCILE_RULES_H
 
 /* The rules by which the leader decides each member's status and finds the differences from the
- * catalog. They use neither the event loop nor a clock, so the simulator can run them too. */
+ * catalog. These functions use neither the event loop nor a clock, so the simulator can run them
+ * too. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -36,10 +37,11 @@ enum reconcile_gossip_status { RECONCILE_ALIVE = 1, RECONCILE_FAILED, RECONCILE_
 
 struct reconcile_evidence {
     enum reconcile_gossip_status gossip_status;
-    uint64_t since_ms; /* Duration of that status. A new leader counts from its election. */
-    size_t reporters;  /* number of voters that have observed the member's failure themselves */
-    size_t voters;     /* total number of voters */
-    bool unsynced;     /* The member's agent has not yet synced its services and checks. */
+    /* How long gossip_status has lasted. A new leader counts from its election. */
+    uint64_t since_ms;
+    size_t reporters; /* number of voters that have observed the member's failure themselves */
+    size_t voters;    /* total number of voters */
+    bool unsynced;    /* The member's agent has not yet synced its services and checks. */
     uint64_t session_check_grace_ms;
     bool leave_ends_sessions;
 };
@@ -68,9 +70,9 @@ struct reconcile_member {
     bool unsynced;
 };
 
-/* Records since when each orphan node has been missing. An orphan is a catalog node that once had a
- * member, but that gossip no longer knows. The struct must be zeroed at first and whenever
- * leadership changes. */
+/* Records the time at which each orphan node was first found. An orphan is a catalog node whose
+ * member gossip no longer knows. Zero the struct before the first use and whenever leadership
+ * changes. */
 struct reconcile_orphans {
     struct buffer known;
     struct buffer next;
@@ -96,15 +98,15 @@ struct reconcile_findings {
     /* Reports a difference between a member and the catalog. Applying `command` corrects it. */
     void (*say)(void *context, enum catalog_member_status status, struct slice name,
                 const struct buffer *command);
-    /* Reports the address of an orphan node, whose agent may still be running there. May be
-     * NULL. */
+    /* Reports the address of a catalog node that has no gossip member. The node's agent may still
+     * be running at that address. May be NULL. */
     void (*seek)(void *context, struct slice address);
 };
 
 /* Compares the catalog in `txn` with `view`, reports the differences to `findings`, and updates
  * view->orphans. Read errors and lack of memory are not reported; the next comparison tries again.
- * Returns false if it stopped at RECONCILE_SAID_MAX differences, in which case the caller should
- * compare again after applying them. */
+ * Returns false if the comparison stopped after RECONCILE_SAID_MAX differences. The caller should
+ * then apply the corrections and compare again. */
 bool reconcile_compare(struct store_txn *txn, const struct reconcile_view *view,
                        const struct reconcile_findings *findings);
 

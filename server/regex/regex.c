@@ -13,8 +13,9 @@ struct regex {
     size_t count; /* Number of steps. Reaching position `count` means a match. */
     struct regex_step *steps;
     struct regex_range *ranges;
-    /* The active positions for the current and the next character. A position is already in the
-     * list being built if its entry in `marks` equals `mark`. */
+    /* The active positions in the program: one list for the current character, and one for the
+     * next. A position is already in the list under construction if marks[position] equals
+     * `mark`. */
     uint16_t *lists[2];
     uint16_t *stack;
     uint64_t *marks;

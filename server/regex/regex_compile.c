@@ -1,5 +1,6 @@
-/* Compiles a pattern into a program in one pass. When an operator follows an item, the compiler
- * inserts steps before and after that item's code to repeat it, make it optional, or turn it into
+/* Compiles a pattern into a program in one pass. An operator follows the item to which it applies,
+ * so the item has already been compiled when the operator is read. The compiler then inserts steps
+ * before and after the item's code. These steps repeat the item, make it optional, or turn it into
  * an alternative. */
 
 #include <stdlib.h>
@@ -96,7 +97,8 @@ static bool compile_insert(struct compiler *compiler, size_t at, size_t count)
     return true;
 }
 
-/* Inserts a branch step at `at` with the target `to`. Both are positions after the insertion. */
+/* Inserts a branch step at index `at` that jumps to index `to`. Both indexes refer to the program
+ * as it is after the insertion. */
 static bool compile_branch(struct compiler *compiler, size_t at, enum regex_kind kind, size_t to)
 {
     if (!compile_insert(compiler, at, 1)) {
@@ -388,8 +390,8 @@ static bool compile_bounds(struct compiler *compiler, unsigned *low, unsigned *h
     return true;
 }
 
-/* Makes the steps from `from` to the end of the program optional. If `more` is set, they may also
- * repeat any number of times. */
+/* Makes the steps from index `from` to the end of the program optional. If `more` is set, these
+ * steps may also repeat any number of times. */
 static void compile_optional(struct compiler *compiler, size_t from, bool more)
 {
     const size_t end = compiler->program->count + 1;

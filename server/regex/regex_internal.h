@@ -40,8 +40,8 @@ struct regex_range {
     uint32_t low, high;
 };
 
-/* Folds case. Maps uppercase ASCII letters, and the two non-ASCII characters that fold to ASCII, to
- * lowercase ASCII. */
+/* Folds case by mapping uppercase ASCII letters to lowercase. The two non-ASCII characters that
+ * fold to ASCII letters are mapped as well. */
 static inline uint32_t regex_fold(uint32_t rune)
 {
     if (rune >= 'A' && rune <= 'Z') {

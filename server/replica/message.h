@@ -35,7 +35,7 @@ enum message_type {
     MESSAGE_UNUSED, /* reserved; earlier versions sent user events with this type */
     /* One byte that says whether the sender is short of disk space. It has no response. */
     MESSAGE_SPACE,
-    MESSAGE_PEER_STATUS,    /* the sender's peer status; has no response */
+    MESSAGE_PEER_STATUS,    /* the sender's message_peer_status; has no response */
     MESSAGE_FAILURE_REPORT, /* the members that the sender cannot reach; has no response */
     MESSAGE_VITALS, /* the sender's replica_condition, sent after each MESSAGE_PEER_STATUS */
     /* One byte that says whether primary_follows_lock is set. It is sent to the leader after each
@@ -92,8 +92,9 @@ void message_put_answer(struct buffer *out, const struct message_answer *answer)
  * false if the message is malformed. */
 bool message_get_answer(struct slice payload, struct message_answer *answer);
 
-/* A request for a snapshot chunk, or the response. The first four fields identify the snapshot; a
- * request sets them to 0 to get the newest one. `offset` is the chunk's position in the file. */
+/* A request for a snapshot chunk, or the response. The first four fields identify the snapshot. A
+ * request sets them to 0 to get the newest snapshot. `offset` is the chunk's position in the
+ * file. */
 struct message_snapshot {
     uint64_t index;
     uint64_t term;
@@ -134,7 +135,7 @@ void message_put_peer_status(struct buffer *out, const struct message_peer_statu
 /* Decodes a MESSAGE_PEER_STATUS. Returns false if the message is malformed. */
 bool message_get_peer_status(struct slice payload, struct message_peer_status *peer_status);
 
-/* Appends the payload of a MESSAGE_VITALS. */
+/* Appends the payload of a MESSAGE_VITALS, which carries a server's health data. */
 void message_put_vitals(struct buffer *out, const struct replica_condition *condition);
 /* Decodes a MESSAGE_VITALS. Returns false if the message is malformed, in which case `*out` may be
  * partly overwritten. */
@@ -151,7 +152,7 @@ void message_put_read(struct buffer *out, uint64_t request, bool quorum);
 bool message_get_read(struct slice payload, uint64_t *request, bool *quorum);
 
 /* Appends a request to renew `session`. `sender` is an encoded journal_entry that describes the
- * client. It must be empty if the receiver's version may predate the journal. */
+ * client. `sender` must be empty if the receiver might run a version without journal support. */
 void message_put_renew(struct buffer *out, uint64_t request, const struct uuid *session,
                        struct slice sender);
 /* Decodes a renewal request. `*sender` points into `payload` and is either empty or a valid encoded

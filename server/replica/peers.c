@@ -22,7 +22,7 @@ struct peer {
     raft_id id; /* 0 if the slot is free */
     struct link *link;
     char address[96];
-    bool mistaken; /* a different server responded at the address, and that was logged */
+    bool mistaken; /* we have logged that a different server responds at this address */
 
     uint64_t due_ns; /* when the queued frames must be written; 0 if none are queued */
 };
@@ -113,10 +113,10 @@ static void peers_on_refused(void *context, struct link *link, const char *reaso
     }
 }
 
-/* Returns whether to accept frames from this peer. We accept them from the servers that we dial,
- * which are in the Raft configuration or are gossip members. We also accept them from an unknown
- * server with our cluster ID: it may be a candidate whose addition we missed, and it may need our
- * vote (Raft dissertation 4.1). */
+/* Returns whether to accept frames from this peer. We accept frames from the servers that we dial,
+ * that is, servers in the Raft configuration and gossip members. We also accept frames from an
+ * unknown server with our cluster ID. We may have missed that server's addition to the cluster, and
+ * it may need our vote (Raft dissertation 4.1). */
 static bool peers_hears(const struct peers *peers, const struct link_identity *identity)
 {
     return peers_find(peers, peers_id(&identity->id)) != NULL ||
@@ -140,10 +140,10 @@ static void peers_on_frame(void *context, struct link *link, uint8_t type, struc
                              payload);
 }
 
-/* Returns whether a peer claims this server's ID, or the ID of a server that we dial at a different
- * address. This happens if a data directory was copied, or if a server moved and gossip has not
- * reported that yet. Two processes with one ID could vote twice, and the failure of one would be
- * mistaken for the failure of the other. */
+/* Returns whether a peer uses an ID that is already taken, either by this server or by a server
+ * that we dial at a different address. This happens if a data directory was copied, or if a server
+ * moved and gossip has not reported the move yet. Two processes with one ID could vote twice, and
+ * the failure of one would be mistaken for the failure of the other. */
 static bool peers_is_impostor(const struct peers *peers, const struct link_identity *identity)
 {
     const raft_id id = peers_id(&identity->id);
@@ -157,8 +157,8 @@ static bool peers_is_impostor(const struct peers *peers, const struct link_ident
     return peer != NULL && strcmp(peer->address, address) != 0;
 }
 
-/* An incoming link carries only frames from the peer. We mark a link that we have refused by giving
- * it a non-NULL context. */
+/* Accepts or refuses an incoming link. Such a link is used only to receive frames. A refused link
+ * is marked by a non-NULL context. */
 static void peers_on_incoming_up(void *context, struct link *link,
                                  const struct link_identity *identity)
 {
@@ -339,7 +339,8 @@ uint64_t peers_flush(struct peers *peers, uint64_t now_ns)
 {
     uint64_t next_ns = UINT64_MAX;
 
-    /* The first pass writes urgent frames, and the second pass writes paced frames that are due. */
+    /* The first pass writes urgent frames. The second pass writes delayed frames (peers_send_paced)
+     * that are now due. */
     for (int paced = 0; paced < 2; paced++) {
         for (struct peer *peer = peers->peers; peer < peers->peers + peers->count; peer++) {
             if (peer->due_ns != 0 && peer->due_ns <= (paced ? now_ns : PEERS_AT_ONCE)) {

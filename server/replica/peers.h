@@ -4,9 +4,9 @@
 /* The replica's connections to the other servers: a listener on the server port, and one outgoing
  * link to each server.
  *
- * A server sends all frames for a peer, including responses, in order on its own outgoing link. A
- * follower therefore gets the leader's response to a proposal before it learns that the entries are
- * committed. Frames can be lost when a connection breaks. */
+ * A server sends all frames for a peer, including responses, on its own outgoing link, so they
+ * arrive in order. A follower therefore receives the leader's response to a proposal before it
+ * learns that the entries are committed. Frames can be lost when a connection breaks. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -46,9 +46,9 @@ void peers_free(struct peers *peers);
  * peers_free. */
 struct port *peers_port(const struct peers *peers);
 
-/* Makes sure that there is an outgoing link to server `id` at `address` ("ip:port"), replacing any
- * link to an older address. Returns 0, or an error code with `err` set if the link cannot be
- * created or there are PEERS_MAX links already. */
+/* Makes sure that there is an outgoing link to server `id` at `address` ("ip:port"). A link to an
+ * older address of that server is replaced. Returns 0 on success. Returns an error code and sets
+ * `err` if the link cannot be created or there are already PEERS_MAX links. */
 int peers_set(struct peers *peers, raft_id id, const char *address, struct errmsg *err);
 /* Closes the outgoing link to a server without calling on_down. Does nothing if there is no such
  * link. Must not be called from a callback of that link. */

@@ -43,11 +43,12 @@ static int64_t replica_clock_ns(clockid_t clock)
 }
 
 /* Measures how long the machine has been suspended. libuv's clock (CLOCK_MONOTONIC) does not
- * advance during a suspend, so without this correction a resumed leader would assume that its lease
+ * advance during a suspend. Without this correction, a resumed leader would assume that its lease
  * is still valid.
  *
- * The two clocks cannot be read atomically. We read them in an order that can only underestimate
- * the suspended time. An overestimate could make a voter assume that a lease it granted has
+ * The suspended time is the difference between CLOCK_BOOTTIME and CLOCK_MONOTONIC. The two clocks
+ * cannot be read atomically, so we read them in an order that can only underestimate the
+ * difference. An overestimate could make a voter wrongly assume that the leader's lease has
  * expired. */
 static void replica_note_suspend(struct replica *replica)
 {
@@ -60,13 +61,13 @@ static void replica_note_suspend(struct replica *replica)
     }
 }
 
-/* libuv reads the clock only once per event loop iteration. If the process is paused in the middle
- * of an iteration, the cached time would make an expired lease look valid, so this function reads
- * the clock again.
+/* Reads the clock again instead of using libuv's cached time. libuv reads the clock only once per
+ * event loop iteration. If the process is paused in the middle of an iteration, the cached time
+ * would make an expired lease look valid.
  *
- * A long gap since the previous reading means that the process was paused. Renewals sent during the
- * pause are still waiting in the sockets, so all session timers are extended by the length of the
- * pause. */
+ * A long gap since the previous reading means that the process was paused. Session renewals sent
+ * during the pause are still waiting in the sockets, so all session timers are extended by the
+ * length of the pause. */
 uint64_t replica_clock_ms(struct replica *replica)
 {
     uint64_t now_ms;
@@ -192,7 +193,8 @@ static void replica_send(struct replica *replica, const struct raft_message *mes
     }
     buffer_clear(out);
     if (sent.entry_count > MESSAGE_ENTRIES_MAX) {
-        /* The follower acknowledges only what it receives. */
+        /* Sending fewer entries is safe, because the follower acknowledges only those that it
+         * receives. */
         sent.entry_count = MESSAGE_ENTRIES_MAX;
     }
     message_put_raft(out, &sent);
@@ -238,8 +240,8 @@ const char *replica_server_name(const struct replica *replica, raft_id id, char 
     return out;
 }
 
-/* Defers notifying the waiting requests until replica_turn, because this function may be called
- * while one of them is being proposed. */
+/* Records a change of leader. The waiting requests are notified later, in replica_turn, because
+ * this function may be called while one of them is being proposed. */
 static void replica_note_leader_changed(struct replica *replica)
 {
     replica->leader_changed = true;
@@ -314,7 +316,7 @@ void replica_take(struct replica *replica, const struct raft_update *update)
                                         .truncate_from = update->truncate_from,
                                         .entries = update->entries,
                                         .entry_count = update->entry_count,
-                                        .corked = true /* replica_turn uncorks the log */};
+                                        .corked = true /* replica_turn wakes the log writer */};
         const int rc = wal_write(replica->wal, &write);
 
         if (rc != WAL_OK) {
@@ -562,7 +564,8 @@ static void replica_on_peer_up(void *context, raft_id id)
     struct replica *replica = context;
 
     replica_space_peer_up(replica, id);
-    /* Send the failure report first, because the peer status makes the receiver count it. */
+    /* Send the failure report first. Once the receiver has our status, it counts our report, so the
+     * report must be current by then. */
     replica_failure_report_announce_to(replica, id);
     replica_peer_status_announce_to(replica, id);
     if (id == replica->leader) {
@@ -585,7 +588,7 @@ static void replica_on_peer_down(void *context, raft_id id)
     replica_operator_peer_lost(replica, id);
     replica_membership_unban(replica, id);
     if (id == replica->leader) {
-        /* Requests to the leader, or its responses, may have been lost. */
+        /* Requests to the leader or responses from the leader may have been lost. */
         replica_note_leader_changed(replica);
     }
     if (!peers_is_up(replica->peers, id)) {
@@ -594,8 +597,8 @@ static void replica_on_peer_down(void *context, raft_id id)
         if (replica_vitals_forget(replica, id)) {
             replica_journal_peer_lost(replica, id);
         }
-        /* Notify the Raft core only if our outgoing link is down. When a peer dies, that link
-         * closes too, so the loss of the incoming link alone proves nothing. */
+        /* Notify the Raft core only if our outgoing link is down. If the peer had died, the
+         * outgoing link would close too, so the loss of only the incoming link proves nothing. */
         replica_step(replica, &event, &rc);
     }
 }

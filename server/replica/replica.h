@@ -80,10 +80,10 @@ struct port *replica_port(const struct replica *replica);
 const struct uuid *replica_cluster_id(const struct replica *replica);
 /* Replaces the snapshot settings with a copy of `limits`. */
 void replica_set_limits(struct replica *replica, const struct replica_limits *limits);
-/* Prepares for a graceful stop. If this server is the leader, it transfers leadership so that the
- * cluster does not have to wait for an election timeout. `done` is called once, after this function
- * has returned, when this server is not the leader or when the transfer has not succeeded within a
- * second. */
+/* Prepares for a graceful stop. If this server is the leader, it transfers leadership, so that the
+ * cluster does not have to wait for an election timeout. `done` is called once this server is not
+ * the leader, or after a second if the transfer does not succeed. It is called exactly once, and
+ * never before this function has returned. */
 void replica_hand_over(struct replica *replica, void (*done)(void *context), void *context);
 /* Fails all waiting requests with REPLICA_ESTOPPED, waits for worker threads, and closes the links
  * and the Raft log. The store remains readable. A second call does nothing. */
@@ -102,8 +102,8 @@ void replica_members_changed(struct replica *replica);
  * has changed. `ids` contains 16-byte node IDs in ascending order and is copied. */
 void replica_report_failures(struct replica *replica, struct slice ids);
 /* Returns the number of voters that report `member` as unreachable, and sets `*voters` to the total
- * number of voters. Reports from servers that have gone silent do not count. Appends the
- * comma-separated names of the reporters to `names`, unless it is NULL. */
+ * number of voters. Reports from servers that have gone silent do not count. If `names` is not
+ * NULL, appends the comma-separated names of the reporting servers to it. */
 size_t replica_failure_reporters(const struct replica *replica, const struct uuid *member,
                                  size_t *voters, struct buffer *names);
 
@@ -132,26 +132,27 @@ const char *replica_strerror(enum replica_error error);
 
 /* --- writes --- */
 
-/* Reports the outcome of a write. It is called exactly once, and never from inside replica_propose.
- * REPLICA_OK means that this server has applied the command. Only then is `result` valid, and only
- * during the call. */
+/* Reports the outcome of a write. The callback is called exactly once, and never from inside
+ * replica_propose. REPLICA_OK means that this server has applied the command. `result` is set only
+ * with REPLICA_OK, and is borrowed for the call. */
 typedef void (*replica_propose_done)(void *context, enum replica_error error,
                                      const struct command_result *result);
 
 /* Submits an encoded command to the Raft log, forwarding it to the leader if necessary. The command
- * is copied. It waits up to rpc_hold_timeout for a leader, and fails with REPLICA_EBUSY if too many
- * writes are waiting. `done` is called when this server has applied the command or the write has
- * failed. */
+ * is copied. The write waits up to rpc_hold_timeout for a leader. It fails with REPLICA_EBUSY if
+ * too many writes are waiting. `done` is called when this server has applied the command or the
+ * write has failed. */
 void replica_propose(struct replica *replica, struct slice command, replica_propose_done done,
                      void *context);
 
-/* Like replica_propose, but also records the command's effects in the journal, together with a copy
- * of `evidence`. This server's name is added to the evidence unless it already names a server. */
+/* Like replica_propose, but also records the command's effects in the journal. `evidence` describes
+ * the circumstances of the command, such as who sent it, and is copied into the journal entries. If
+ * `evidence` names no server, this server's name is added. */
 void replica_attest(struct replica *replica, struct slice command,
                     const struct journal_entry *evidence, replica_propose_done done, void *context);
-/* Queues a copy of `note`, to be written to the journal as soon as there is a leader. A note
- * without a time gets the current time. The note is lost if the process exits first or if too many
- * notes are waiting. */
+/* Queues a copy of the journal entry `note`. The entry is written to the journal as soon as there
+ * is a leader. An entry without a time gets the current time. The entry is lost if the process
+ * exits first or if too many entries are waiting. */
 void replica_note(struct replica *replica, const struct journal_entry *note);
 
 /* --- reads --- */
@@ -161,13 +162,13 @@ enum replica_consistency { REPLICA_DEFAULT, REPLICA_CONSISTENT, REPLICA_STALE };
 /* How up to date the local store is. */
 struct replica_freshness {
     bool known_leader;
-    /* Milliseconds since the last contact with the leader, or since applying began to fail for lack
-     * of space, whichever is longer. */
+    /* Milliseconds since the last contact with the leader. If this server has been unable to apply
+     * entries for lack of space for a longer time, that time is reported instead. */
     uint64_t last_contact_ms;
 };
 
-/* Reports the outcome of a read request. With REPLICA_OK, the local store is as fresh as the
- * consistency mode requires, and the callback may read it. */
+/* Reports the outcome of a read request. With REPLICA_OK, the local store is as up to date as the
+ * consistency mode requires, and the callback may read the store. */
 typedef void (*replica_read_done)(void *context, enum replica_error error,
                                   const struct replica_freshness *freshness);
 
@@ -186,10 +187,10 @@ struct replica_read {
     TAILQ_ENTRY(replica_read) entry;
 };
 
-/* Calls `done` when the local store is recent enough for `consistency`. That happens before this
- * function returns for a stale read, and usually for a default read on a leader with a valid lease.
- * Other reads wait for up to rpc_hold_timeout and then fail, usually with REPLICA_ENOLEADER. `read`
- * must stay valid until `done` is called or the read is cancelled. */
+/* Calls `done` when the local store is recent enough for `consistency`. For a stale read, `done` is
+ * called before this function returns. The same is usually true for a default read on a leader with
+ * a valid lease. Other reads wait. After rpc_hold_timeout they fail, usually with
+ * REPLICA_ENOLEADER. `read` must stay valid until `done` is called or the read is cancelled. */
 void replica_read(struct replica *replica, struct replica_read *read,
                   enum replica_consistency consistency, replica_read_done done, void *context);
 /* Cancels a read, so that its callback is not called. Does nothing if the read has completed. */
@@ -210,10 +211,12 @@ bool replica_disk_fails(const struct replica *replica, uint64_t wait_ms);
 /* Reports the outcome of a renewal. With REPLICA_OK, `found` says whether the session still exists.
  * If it does, the callback can read the session from the local store. */
 typedef void (*replica_renew_done)(void *context, enum replica_error error, bool found);
-/* Restarts a session's TTL timer on the leader, and calls `done` once after this function has
- * returned. The renewal fails with REPLICA_ENOLEADER after rpc_hold_timeout. `sender` describes the
- * client and may be NULL. It is copied, so that the journal can name the last client that renewed
- * the session if the session later expires. */
+/* Restarts a session's TTL timer on the leader. `done` is called exactly once, and never before
+ * this function has returned. If the renewal has not succeeded after rpc_hold_timeout, it fails
+ * with REPLICA_ENOLEADER.
+ *
+ * `sender` describes the client, is copied, and may be NULL. If the session later expires, the
+ * journal uses `sender` to name the last client that renewed the session. */
 void replica_session_renew(struct replica *replica, const struct uuid *id,
                            const struct journal_entry *sender, replica_renew_done done,
                            void *context);
@@ -235,9 +238,10 @@ typedef void (*replica_operate_done)(void *context, const char *failure, struct 
  * finished within rpc_hold_timeout. `argument` is copied. */
 void replica_operate(struct replica *replica, enum replica_operation operation,
                      struct slice argument, replica_operate_done done, void *context);
-/* Leaves the cluster permanently. Asks the leader to remove this server from the Raft
- * configuration, which reduces the quorum size, and then announces the leave through gossip. `done`
- * is called once, after this function has returned, even if the removal fails. */
+/* Leaves the cluster permanently. First asks the leader to remove this server from the Raft
+ * configuration, so that the server no longer counts towards the quorum. Then announces the leave
+ * through gossip. `done` is called exactly once, even if the removal fails, and never before this
+ * function has returned. */
 void replica_leave(struct replica *replica, void (*done)(void *context), void *context);
 
 enum { REPLICA_ADDRESS_BYTES = 96 }; /* buffer size for a server's address and port */
@@ -266,7 +270,8 @@ bool replica_health_decode(struct slice bytes, struct replica_health *out);
 /* --- support for worker threads of other modules --- */
 
 /* Makes replica_stop wait until the matching replica_store_release. Call it on the event loop
- * before starting a worker that reads the store or that needs the replica when it finishes. */
+ * before starting a worker thread that reads the store. Also call it if the worker's completion
+ * callback uses the replica. */
 void replica_store_hold(struct replica *replica);
 /* Releases one hold that replica_store_hold took. */
 void replica_store_release(struct replica *replica);

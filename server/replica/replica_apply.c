@@ -1,9 +1,10 @@
 /* Applies committed entries to the store in batches.
  *
  * The Raft log already makes a write durable. Committing the store's transaction only makes the
- * write visible to readers, and costs as much as twenty writes. The transaction therefore stays
- * open across batches until a reader needs the data. The event loop commits it before reading, and
- * commits it immediately if it changes tables that the DNS threads read. */
+ * write visible to readers, and one commit costs as much as twenty writes. The transaction
+ * therefore stays open across batches until a reader needs the data. The event loop commits the
+ * transaction before it reads. A transaction that changes tables that the DNS threads read is
+ * committed immediately. */
 
 #include <assert.h>
 #include <string.h>
@@ -16,13 +17,13 @@ enum {
     /* After a failed attempt to replace the state, wait this many times the attempt's duration. */
     REPLACE_REST_FACTOR = 4,
     APPLY_OPEN_MS_MAX = 10, /* longest time that the store's write transaction stays open */
-    /* Bytes of applied commands at which the store's open transaction is committed. */
+    /* The store's open transaction is committed once it holds this many bytes of commands. */
     APPLY_OPEN_BYTES_MAX = 64 * 1024,
-    /* Changed key/value pages at which the open transaction is committed. LMDB never frees the
-     * memory for them. */
+    /* The store's open transaction is committed once it has changed this many KV pages. LMDB never
+     * frees the memory that it allocates for changed pages. */
     APPLY_OPEN_PAGES_MAX = 56,
-    /* Changes to these tables may stay uncommitted, because other threads read them only after
-     * replica_read, which commits the transaction. */
+    /* Changes to these tables may stay uncommitted. Other threads read these tables only after a
+     * replica_read, and replica_read commits the transaction. */
     APPLY_LOOP_TABLES = 1 << STORE_INDEX | 1 << STORE_KV | 1 << STORE_TOMBSTONE |
                         1 << STORE_LOCK_DELAY | 1 << STORE_SESSION | 1 << STORE_SESSION_NODE |
                         1 << STORE_SESSION_KEY | 1 << STORE_JOURNAL,
@@ -72,8 +73,8 @@ static int replica_apply_batch(struct replica *replica, struct store_txn *txn, r
 
             records += command_records(txn, command, REPLICA_TURN_RECORDS_MAX - records);
             if (records == REPLICA_TURN_RECORDS_MAX) {
-                /* The batch would change too many records. If this is its first command, a worker
-                 * thread applies it. */
+                /* This command would make the batch change too many records. If it is the first
+                 * command of the batch, a worker thread applies it. */
                 break;
             }
             observer.answers = result == &ignored ? NULL : answers;
@@ -134,8 +135,8 @@ void replica_apply_succeeded(struct replica *replica)
     }
 }
 
-/* Completes the proposals at indexes `first` to `last`. A proposal whose term differs from the
- * entry's term was overwritten by another leader, and fails. */
+/* Completes the proposals at indexes `first` to `last`. A proposal fails if its term differs from
+ * the term of the applied entry, because another leader has then overwritten it. */
 static void replica_apply_answer(struct replica *replica, raft_index first, raft_index last)
 {
     for (raft_index index = first; index <= last && replica->writes.logged_count > 0; index++) {
@@ -182,9 +183,9 @@ static int replica_apply_begin(struct replica *replica, uint64_t now_ms)
     return store_write_begin(replica->store, &applying->txn);
 }
 
-/* Returns whether the commit can be deferred. If it might fail for lack of space, it must happen
- * before clients get their responses. With -dev it cannot be deferred either, because the log does
- * not keep the entries for a retry. */
+/* Returns whether the commit of the store's transaction can be deferred. A commit that might fail
+ * for lack of space must happen before clients get their responses. With -dev, commits are never
+ * deferred, because the log does not keep the entries for a retry. */
 static bool replica_apply_may_stay_open(const struct replica *replica)
 {
     return !replica->space.low && !replica->apply.failed && replica->options.data_dir != NULL &&

@@ -101,7 +101,7 @@ static void autopilot_watch(struct replica *replica, struct replica_watched *wat
         watched->dead_ms = now_ms;
     }
     if (peer_status == NULL || !peer_status->said.fresh) {
-        /* A server counts as settled only after it has reported that it is caught up. */
+        /* Set `settled` only if the server has actually reported that it is caught up. */
         watched->settled = watched->settled || peer_status != NULL;
         watched->fresh_ms = 0;
     } else if (watched->fresh_ms == 0) {

@@ -1,11 +1,12 @@
 /* Bootstraps a new cluster and decides which servers to dial.
  *
- * With bootstrap_expect set to N, servers without Raft state wait until gossip shows N of them.
- * Each then chooses the server with the lowest node ID and announces that choice. Once N servers
- * have chosen it, that server writes the first configuration and starts an election. The others
- * receive the configuration as followers. This guarantees a single first configuration, even if
- * more than N servers start or some discover each other late. A server that has Raft state never
- * bootstraps again. */
+ * With bootstrap_expect set to N, servers without Raft state wait until gossip shows N such
+ * servers. Each of them then chooses the server with the lowest node ID and announces that choice.
+ * A server that N servers have chosen writes the first configuration and starts an election. The
+ * other servers receive the configuration as followers.
+ *
+ * This guarantees a single first configuration, even if more than N servers start or some discover
+ * each other late. A server that has Raft state never bootstraps again. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -91,7 +92,8 @@ static void bootstrap_write(struct replica *replica, const struct raft_configura
     }
     log_write(LOG_INFO, REPLICA_LOG, "bootstrapping the cluster: servers=%zu",
               configuration->count);
-    replica_fresh_end(replica); /* A new cluster has no earlier votes to forget. */
+    /* In a new cluster, this server cannot have forgotten any votes, so it may vote. */
+    replica_fresh_end(replica);
     replica_take(replica, &update);
     membership_bootstrapped(replica->membership);
 }
@@ -108,10 +110,10 @@ static void bootstrap_alone(struct replica *replica)
     bootstrap_write(replica, &configuration);
 }
 
-/* Collects the servers that may form the cluster, which are the RAFT_SERVERS_MAX live servers with
- * the lowest node IDs. Returns false if a server expects a different number of servers, or if a
- * server already has state. In the latter case a cluster exists, and its leader must add this
- * server. */
+/* Collects the servers that may form the cluster: the live servers with the lowest node IDs, at
+ * most RAFT_SERVERS_MAX. Returns false if a server has a different bootstrap_expect. Also returns
+ * false if a server already has Raft state. In that case a cluster exists, and its leader must add
+ * this server. */
 static bool bootstrap_candidates(struct replica *replica, uint32_t expect,
                                  const struct member *out[RAFT_SERVERS_MAX], size_t *count)
 {
@@ -166,14 +168,16 @@ static void bootstrap_expected(struct replica *replica, uint32_t expect)
     struct raft_configuration configuration;
     size_t count;
 
-    /* Refresh the clock, because it determines whether the other servers' choices are recent. */
+    /* Refresh the cached time, which is used to check whether the other servers' announcements are
+     * recent. */
     (void)replica_clock_ms(replica);
     if (!bootstrap_candidates(replica, expect, candidates, &count) || count < expect) {
         return;
     }
     const raft_id first = peers_id(&candidates[0]->id);
 
-    /* Persist the choice before announcing it, because the other servers rely on it. */
+    /* Save the ID of the chosen server to disk before announcing it, because the other servers rely
+     * on this choice. */
     replica_fresh_chose(replica, first);
     replica_choose(replica, first);
     if (!candidates[0]->self || expect > RAFT_SERVERS_MAX) {
@@ -185,7 +189,7 @@ static void bootstrap_expected(struct replica *replica, uint32_t expect)
         char endpoint[96];
 
         if (!bootstrap_is_chosen_by(replica, member)) {
-            return; /* That member has not seen all servers yet, or has chosen another one. */
+            return; /* The member has not seen all servers yet, or has chosen another server. */
         }
         link_endpoint(endpoint, sizeof(endpoint), member->address, member->server_port);
         (void)replica_configuration_add(&configuration, &member->id, member->name, endpoint);
@@ -210,8 +214,8 @@ void replica_bootstrap_consider(struct replica *replica)
     }
 }
 
-/* Returns whether to dial a server, which is the case if it is in the configuration or is a live
- * member that may be added. */
+/* Returns whether to dial a server. A server is dialled if it is in the Raft configuration, or if
+ * it is a live member that may be added. */
 static bool bootstrap_is_wanted(const struct replica *replica, const struct uuid *node_id)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -260,7 +264,7 @@ void replica_bootstrap_dial(struct replica *replica)
 
         if (server->id == replica->id || !replica_server_info(server, &info) ||
             membership_find(membership, &info.node_id) != NULL) {
-            /* The next loop dials members at their gossip address, which is more recent. */
+            /* The loop below dials this server at its gossip address, which is more recent. */
             continue;
         }
         if (peers_set(replica->peers, server->id, info.address, &err) != 0) {

@@ -1,12 +1,12 @@
 /* Assigns and persists the cluster ID.
  *
- * If the cluster has no ID, the leader appends one to the log. It waits until it is connected to
- * all servers in the configuration and knows that they support the entry, because an older version
- * would exit on it.
+ * If the cluster has no ID, the leader appends a command that sets one. An older version would exit
+ * on that command. The leader therefore waits until it is connected to all servers in the
+ * configuration and knows that they support the command.
  *
- * Each server that has applied the entry also saves the ID in a file. The store can be lost when
- * the machine crashes, and without a leader the server cannot tell which log entries are committed.
- * An applied entry never changes, so the file is never out of date. */
+ * Each server that has applied the command also saves the ID in a file. The file is needed because
+ * a machine crash can wipe the store, and without a leader the server cannot tell which log entries
+ * are committed. The ID never changes once it is applied, so the file is never out of date. */
 
 #include <errno.h>
 #include <fcntl.h>
@@ -31,7 +31,7 @@ static void cluster_path(const struct replica *replica, char *out)
 }
 
 /* Reads the ID from the file. Sets `*out` to zero if the file is missing or was truncated by a
- * crash, in which case the ID is read from the store later. */
+ * crash. The ID is then read from the store later. */
 static int cluster_read(const struct replica *replica, struct uuid *out, struct errmsg *err)
 {
     char path[CLUSTER_PATH_BYTES_MAX];
@@ -85,7 +85,7 @@ static bool cluster_learn(struct replica *replica)
     int rc = store_read_begin(replica->store, &txn);
 
     if (rc != STORE_OK) {
-        return false; /* The next sweep tries again. */
+        return false; /* The next periodic check tries again. */
     }
     rc = cluster_id_get(&txn, &replica->cluster.id);
     store_read_end(&txn);

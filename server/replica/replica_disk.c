@@ -71,8 +71,8 @@ static void disk_hand_over(struct replica *replica, uint64_t now_ms)
             : "no other server can take over leadership now; writes are waiting for the disk");
 }
 
-/* Checks for a stalled disk. After a pause of the whole process every queued write looks overdue,
- * so a stall counts only when two consecutive sweeps see it. */
+/* Checks for a stalled disk. A stall counts only if two consecutive calls detect it, because every
+ * queued write looks overdue right after the whole process was paused. */
 void replica_disk_turn(struct replica *replica, uint64_t now_ms)
 {
     struct replica_disk *disk = &replica->disk;

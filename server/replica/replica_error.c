@@ -1,5 +1,5 @@
-/* The texts of the replica's errors. Where Consul has the same error, the text is Consul's, because
- * clients compare it. A follower also recognizes the leader's refusals by their text
+/* The texts of the replica's errors. If Consul has the same error, the text is Consul's, because
+ * clients compare error texts. A follower also identifies the leader's errors by their text
  * (replica_error_from), so those texts must stay the same across versions. */
 
 #include <string.h>

@@ -81,9 +81,10 @@ static bool failure_report_is_server(const struct replica *replica, raft_id id)
     return false;
 }
 
-/* Returns the slot for the report of server `id`. A new reporter takes a slot that no server in the
- * configuration uses. It need not be in the configuration itself, because it may be about to be
- * added. Returns NULL if servers in the configuration use all slots. */
+/* Returns the slot for the report of server `id`. A server that reports for the first time gets a
+ * slot that no server in the Raft configuration uses. The reporting server itself need not be in
+ * the configuration, because it may be about to be added. Returns NULL if servers in the
+ * configuration occupy all slots. */
 static struct replica_reporter *failure_report_slot(struct replica *replica, raft_id id)
 {
     struct replica_reporter *slot = NULL;

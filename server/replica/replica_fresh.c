@@ -1,17 +1,20 @@
 /* Prevents a server that started with an empty log from voting until it has caught up.
  *
- * The server may have lost its log and restarted with its old ID. It has then forgotten its votes
- * and the entries that it acknowledged, and other servers may have relied on both. It therefore
- * receives, acknowledges and applies entries, but neither grants nor requests votes. It has caught
- * up when it holds a committed entry of the current leader's term and everything that was committed
- * when it first heard from that leader. That includes every committed entry that it could have
- * acknowledged before. The file data_dir/catching-up preserves this state across restarts.
+ * Such a server may have lost its log and restarted with its old ID. It has then forgotten its
+ * votes and the entries that it acknowledged, although other servers may have relied on both. The
+ * server therefore receives, acknowledges and applies entries, but neither grants nor requests
+ * votes.
+ *
+ * The server has caught up when it holds two things: a committed entry of the current leader's
+ * term, and all entries that were committed when it first heard from that leader. These include
+ * every committed entry that the server could have acknowledged before. The file
+ * data_dir/catching-up preserves the catching-up state across restarts.
  *
  * The one exception is the first election of a new cluster. A server may vote for a candidate that
- * it chose to bootstrap the cluster (replica_bootstrap.c). It makes such a choice only while no
- * member has state, so a server that lost its log never makes one. The file also records the
- * choice, because the server may restart between the choice and the vote, or between the vote and
- * the first entry. */
+ * it chose to bootstrap the cluster (replica_bootstrap.c). A server makes such a choice only while
+ * no member has Raft state, so a server that lost its log never makes one. The file also records
+ * the choice, because the server may restart between the choice and the vote, or between the vote
+ * and the first entry. */
 
 #include <assert.h>
 #include <errno.h>
@@ -32,8 +35,8 @@ enum { FRESH_PATH_BYTES_MAX = 4096 };
 static const char fresh_text[] =
     "This server has not caught up with its cluster yet, and does not vote. Do not remove.\n";
 
-/* This line records that the server voted for a server that it chose. The catch-up phase then ends
- * with the first log entry. */
+/* This line in the file records that this server has voted in the first election of a new cluster.
+ * The catch-up phase then ends with the first log entry. */
 static const char fresh_voted_text[] = "voted\n";
 
 enum {
@@ -66,8 +69,8 @@ static int fresh_write(const struct replica *replica, const char *path, struct e
     return 0;
 }
 
-/* Reads the choices and the vote that this server recorded before it restarted. Lines that cannot
- * be parsed are ignored. */
+/* Reads from the catching-up file which servers this one chose to bootstrap the cluster, and
+ * whether it has voted. Lines that cannot be parsed are ignored. */
 static void fresh_read(struct replica *replica, const char *path)
 {
     FILE *file = fopen(path, "re");
@@ -120,8 +123,8 @@ int replica_fresh_open(struct replica *replica, const struct raft_state *state, 
         if (!replica->fresh.voted) {
             return 0;
         }
-        /* The server restarted before it received an entry. The chosen server will request the vote
-         * again. */
+        /* This server restarted before it received an entry. The server that bootstraps the cluster
+         * will request the vote again. */
         replica->fresh.voted = false;
         return fresh_write(replica, path, err);
     }
@@ -174,7 +177,8 @@ void replica_fresh_chose(struct replica *replica, raft_id id)
         return;
     }
     if (replica->fresh.chosen_count == FRESH_CHOSEN_MAX) {
-        /* The list is full. Drop the most recent choice, which did not form a cluster either. */
+        /* The list is full, so replace the most recently chosen server. That server did not form a
+         * cluster either. */
         replica->fresh.chosen_count--;
     }
     replica->fresh.chosen[replica->fresh.chosen_count++] = id;
@@ -184,17 +188,18 @@ void replica_fresh_chose(struct replica *replica, raft_id id)
     }
 }
 
-/* Returns whether `message` is a vote request for the first election from a server that we
- * chose. */
+/* Returns whether `message` requests a vote in a cluster's first election, and comes from a server
+ * that we chose to bootstrap the cluster. */
 static bool fresh_is_beginning(const struct replica *replica, const struct raft_message *message)
 {
     return raft_last_index(replica->raft) == 0 && message->last_index == 1 &&
            fresh_has_chosen(replica, message->from);
 }
 
-/* Records the vote in the first election. The file stays until the log has an entry. Otherwise, if
- * a majority of the servers restarted before then, they would forget their choices, none of them
- * could vote, and no leader could ever be elected. */
+/* Records this server's vote in the first election. The catching-up file is kept until the log has
+ * an entry. Without the file, servers that restart before the first entry would forget which
+ * candidate they chose, and could not vote. If that happened to a majority, no leader could ever be
+ * elected. */
 static void fresh_vote(struct replica *replica)
 {
     char path[FRESH_PATH_BYTES_MAX];

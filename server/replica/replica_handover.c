@@ -1,4 +1,5 @@
-/* Chooses the target of a leadership transfer, and transfers leadership before a graceful stop. */
+/* Chooses the server that takes over in a leadership transfer, and transfers leadership before a
+ * graceful stop. */
 
 #include <assert.h>
 

@@ -33,7 +33,7 @@ enum {
      * wait for the lease to expire before it votes for a new one (raft_options.lease_guard_ms). */
     REPLICA_HEARTBEAT_MS = 50,
     REPLICA_LEASE_MS = 100,
-    /* Followers that lose the leader spread their elections over this time. */
+    /* Followers that lose the leader start their elections at random within this time. */
     REPLICA_LOST_SPREAD_MS = 25,
     /* After a leadership transfer, the old leader keeps redirecting requests for this long. */
     REPLICA_LINGER_MS = 200,
@@ -47,10 +47,11 @@ enum {
     /* Largest encoded write command. */
     REPLICA_COMMAND_BYTES_MAX = 32 * 1024 * 1024,
     REPLICA_TURN_COMMANDS_MAX = 2048, /* most commands proposed in one event loop iteration */
-    /* Bytes of commands after which no more are proposed in one event loop iteration. */
+    /* One event loop iteration stops proposing commands after this many bytes. */
     REPLICA_TURN_COMMAND_BYTES_MAX = 4 * 1024 * 1024,
     REPLICA_TURN_APPLY_MAX = 2048, /* most entries applied in one event loop iteration */
-    /* Bytes of entries and results after which no more are applied in one event loop iteration. */
+    /* One event loop iteration stops applying entries after this many bytes of entries and
+     * results. */
     REPLICA_TURN_APPLY_BYTES_MAX = 8 * 1024 * 1024,
     /* Most records changed in one event loop iteration. A worker thread applies larger commands. */
     REPLICA_TURN_RECORDS_MAX = 4096,
@@ -60,17 +61,19 @@ enum {
     REPLICA_REMOTE_BYTES_MAX = 48 * 1024 * 1024,
     /* The leader stops proposing while more than this many bytes wait to be written to disk. */
     REPLICA_PENDING_BYTES_MAX = 128 * 1024 * 1024,
-    /* Most entries in one proposal: three commands that start a term, and one forwarded batch. */
+    /* Most entries in one proposal: the three commands that a leader appends at the start of its
+     * term, plus one forwarded batch. */
     REPLICA_BATCH_MAX = 3 + MESSAGE_COMMANDS_MAX,
     REPLICA_COMMIT_MS = 30 * 1000, /* how long a write may wait to be committed */
     /* how long to wait for the leader before resending a read or renewal */
     REPLICA_RESEND_MS = 1000,
-    REPLICA_SWEEP_MS = 100,                 /* how often these timeouts are checked */
-    REPLICA_STALL_RETRY_MS = 1000,          /* delay before retrying when applying fails */
+    REPLICA_SWEEP_MS = 100,        /* how often timeouts are checked and periodic work runs */
+    REPLICA_STALL_RETRY_MS = 1000, /* delay before retrying when applying fails */
     REPLICA_PEER_STATUS_ANNOUNCE_MS = 1000, /* interval between peer status broadcasts */
     REPLICA_PEER_STATUS_MS = 5 * 1000,      /* how long a received peer status stays valid */
     REPLICA_FAILURE_REPORT_MS = 10 * 1000,  /* interval between failure report broadcasts */
-    /* Delay between withdrawing the choice of a bootstrap server and making a new choice. */
+    /* After withdrawing its choice of the server that bootstraps the cluster, a server waits this
+     * long before it chooses again. */
     REPLICA_CHOICE_MS = 10 * 1000,
     REPLICA_SPACE_ANNOUNCE_MS = 1000, /* interval between disk space broadcasts */
     REPLICA_WAKE_MS = 500,            /* longest time between two readings of the clock */
@@ -91,10 +94,11 @@ enum {
     REPLICA_SNAPSHOT_ASK_MS = 2000,   /* how long to wait for a chunk before requesting it again */
     REPLICA_SNAPSHOT_RETRY_MS = 5000, /* delay before retrying a failed snapshot fetch */
     REPLICA_SNAPSHOT_LOG_MS = 60 * 1000, /* shortest interval between logged fetch failures */
-    /* A new snapshot is taken only if the previous one is at most this many times as large as the
-     * log. */
+    /* A new snapshot is taken only if the previous snapshot's size is at most this many times the
+     * size of the log. */
     REPLICA_SNAPSHOT_PER_LOG = 4,
-    /* Most session expirations in progress at once. Other writes queue behind them. */
+    /* Most session expirations that may be in progress at once. The limit exists because other
+     * writes have to queue behind the expirations. */
     REPLICA_EXPIRIES_MAX = 256,
     /* Most read requests that may wait for the Raft core at once. */
     REPLICA_TOKENS_MAX = 4096,
@@ -108,14 +112,15 @@ enum {
     REPLICA_WIPED_MS = 10 * 1000,
     REPLICA_SLOW_SYNCS = 64,   /* number of log syncs averaged to detect a slow disk */
     REPLICA_SLOW_SYNC_MS = 50, /* average sync time at which a warning is logged */
-    FRESH_CHOSEN_MAX = 8,      /* most bootstrap choices that a server remembers */
+    FRESH_CHOSEN_MAX = 8,      /* most chosen bootstrap servers that a server remembers */
     /* A server that an operator removed is not added again for this long. */
     REPLICA_BAN_MS = 60 * 1000,
-    /* Being without a leader for this long counts as an outage and not just an election. */
+    /* Being without a leader for this long counts as an outage rather than an ordinary election. */
     REPLICA_OUTAGE_MS = 3000,
-    /* Total size of the journal notes that may wait for a leader. */
+    /* Maximum total size of this server's own journal entries that wait for a leader. */
     REPLICA_NOTES_BYTES_MAX = 32 * 1024,
-    /* Most lock writes from one client in 10 seconds before the journal stops recording them. */
+    /* Most lock writes that one client may make in 10 seconds. Above this rate, the journal stops
+     * recording that client's lock writes. */
     REPLICA_SENDER_LOCKS_MAX = 300,
     REPLICA_SENDER_WINDOW_MS = 10 * 1000,
     REPLICA_SENDERS = 127,
@@ -179,8 +184,8 @@ struct replica_renewal {
     void *context;
 };
 
-/* A renewal that waits on the leader for a read barrier. It comes from another server, or from a
- * local client if `from` is 0. */
+/* A session renewal on the leader that waits until the store is up to date, as a read does. The
+ * renewal comes from another server, or from a local client if `from` is 0. */
 struct replica_remote_renewal {
     TAILQ_ENTRY(replica_remote_renewal) entry;
     struct replica *replica;
@@ -196,7 +201,9 @@ struct replica_remote_renewal {
  * reads. */
 struct replica_token {
     uint64_t token;
-    raft_id from; /* the requesting server; 0 for local reads, for which `request` equals `token` */
+    /* The server that requested the read, or 0 for local reads. For local reads, `request` equals
+     * `token`. */
+    raft_id from;
     uint64_t request;
 };
 
@@ -212,7 +219,9 @@ struct replica_request {
     TAILQ_ENTRY(replica_request) entry;
     enum replica_request_state state;
     enum replica_operation operation;
-    raft_id from; /* the forwarding server; 0 for a local request, which ends by calling `done` */
+    /* The server that forwarded the request, or 0 for a local request. Only local requests call
+     * `done`. */
+    raft_id from;
     uint64_t request;
     replica_operate_done done;
     void *context;
@@ -239,7 +248,7 @@ struct replica;
 /* The leader's measurement of a follower's response time. Only one request is timed at a time. */
 struct replica_follower {
     raft_id id;       /* 0 if the slot is free */
-    uint64_t round;   /* round of the request that is being timed; 0 if there is none */
+    uint64_t round;   /* Raft round number of the request being timed; 0 if there is none */
     uint64_t sent_ns; /* when that request was sent (uv_hrtime) */
     bool entries;     /* that request carries entries */
     int answers, heartbeats, logged; /* IDs of the follower's metrics */
@@ -251,14 +260,15 @@ void replica_metrics_role(struct replica *replica, enum raft_role role);
 /* Records how long the Raft core took to handle `message`, starting at `start_ns` (uv_hrtime). */
 void replica_metrics_message(struct replica *replica, const struct raft_message *message,
                              uint64_t start_ns);
-/* A run of consecutive commands of the same kind. They are timed together to save clock
- * readings. */
+/* A sequence of consecutive commands of the same kind. The commands are timed together, so that the
+ * clock is read less often. */
 struct replica_run {
     int metric;
     uint64_t since_ns, count;
 };
-/* Times the application of commands. Call it before each command of a batch, and with an empty
- * command after the last one. `run` must start zeroed. */
+/* Measures how long commands take to apply. Call it before each command of a batch. After the last
+ * command, call it once more with an empty `command`. `run` must be zeroed before the first
+ * call. */
 void replica_metrics_applying(struct replica *replica, struct replica_run *run,
                               struct slice command);
 void replica_metrics_write(struct replica *replica, const struct replica_proposal *proposal);
@@ -274,8 +284,8 @@ struct replica_slow_disk {
 struct replica_disk {
     atomic_uint_least64_t sync_us; /* average sync time; the log writer thread updates it */
     struct replica_slow_disk slow; /* used only by the log writer thread */
-    bool suspected;                /* a sweep found that the oldest log write is overdue */
-    bool stalled; /* two consecutive sweeps found that the oldest log write is overdue */
+    bool suspected;                /* the last check found that the oldest log write is overdue */
+    bool stalled; /* two consecutive checks found that the oldest log write is overdue */
     /* No other server has taken over and nothing is being committed, so this leader refuses
      * writes. */
     bool helpless;
@@ -288,7 +298,7 @@ struct replica_peer_status {
     raft_id id;
     uint64_t heard_ms; /* when its last report arrived */
     struct message_peer_status said;
-    uint64_t led_changed_ms; /* when said.led last changed; 0 if never */
+    uint64_t led_changed_ms; /* when the server last gained or lost its leader; 0 if never */
     bool has_vitals;         /* the server has sent `condition` since it last connected */
     struct replica_condition condition;
     bool knows_primary; /* the server has sent `wants_primary` since it last connected */
@@ -316,10 +326,10 @@ struct replica_reporter {
 
 struct replica_space {
     uint64_t checked_ms;
-    size_t unchecked_bytes;   /* bytes written since checked_ms */
+    size_t unchecked_bytes;   /* bytes written since the last measurement, at checked_ms */
     struct store_usage usage; /* the store's usage at checked_ms */
     bool store_full;
-    bool low;              /* less than twice the reserve is left */
+    bool low;              /* free space is below twice the space reserved for deletions */
     bool announced;        /* this server has told the others that it is short of space */
     uint64_t announced_ms; /* when the space status was last sent */
     raft_id short_ids[RAFT_SERVERS_MAX]; /* connected servers that are short of space */
@@ -329,19 +339,20 @@ struct replica_space {
     bool alone_logged; /* the warning that no server can take over was logged */
 };
 
-/* Counts the commands of one client, so that the journal can mute a client that sends too many. */
+/* Counts the commands of one client, so that the journal can stop recording a client that sends too
+ * many. */
 struct replica_sender {
     uint64_t hash;   /* hash of the client's address and agent */
-    uint64_t window; /* the time window in which the client has sent `count` commands */
+    uint64_t window; /* the time window to which `count` refers */
     uint32_t count;
     bool muted;
 };
 struct replica_journal {
     bool on;
-    struct buffer notes; /* queued commands, each appended with buffer_put_string */
-    bool noting;         /* the first queued note has been proposed */
+    struct buffer notes; /* queued commands that add journal entries; see buffer_put_string */
+    bool noting;         /* the first command in `notes` has been proposed */
     struct replica_sender senders[REPLICA_SENDERS];
-    /* The following fields describe the last leader that this server lost. */
+    /* The following fields describe the most recent leader with which this server lost contact. */
     raft_id former;
     enum journal_cause cause;
     uint64_t lost_ms;    /* time of the last contact with that leader; 0 if none was lost */
@@ -349,7 +360,8 @@ struct replica_journal {
     uint64_t refused;    /* requests that have failed for lack of a leader since lost_ms */
 };
 
-/* What replica_pace.c tracks for each follower. These values affect speed but not correctness. */
+/* The per-follower data that replica_pace.c uses to decide when to send messages. These values
+ * affect speed but not correctness. */
 struct replica_paced {
     raft_index match_index; /* match index in the follower's last response */
     uint64_t round;
@@ -359,15 +371,15 @@ struct replica_paced {
     uint64_t sent_ns;         /* when the last append request for the follower was queued */
 };
 struct replica_pace {
-    int fd;            /* a timerfd */
-    uv_poll_t *poll;   /* NULL if the timer is not open */
-    uint64_t armed_ns; /* when the timer fires; 0 if it is not armed */
-    size_t flying;     /* writes that were proposed and are not all applied yet */
-    size_t waiting;    /* writes that were held back in the last iteration */
-    size_t expected;   /* size of the next batch if every client that got a response writes again */
-    uint64_t since_ns; /* when the oldest waiting write arrived */
+    int fd;              /* a timerfd */
+    uv_poll_t *poll;     /* NULL if the timer is not open */
+    uint64_t armed_ns;   /* when the timer fires; 0 if it is not armed */
+    size_t flying;       /* number of proposed writes; reset to 0 once all are applied */
+    size_t waiting;      /* writes that were held back in the last iteration */
+    size_t expected;     /* size of the next batch if all clients that got a response write again */
+    uint64_t since_ns;   /* when the oldest waiting write arrived */
     uint64_t stirred_ns; /* when a write last arrived or a batch last completed */
-    bool busy;           /* the last batch followed closely on the one before */
+    bool busy;           /* the last batch followed closely on the previous batch */
     uint64_t answers;
     struct replica_paced servers[RAFT_SERVERS_MAX]; /* in the order of the Raft configuration */
 };
@@ -375,7 +387,7 @@ struct replica_pace {
 /* The store's write transaction, which replica_apply.c may keep open for several batches. */
 struct replica_applying {
     struct store_txn txn;
-    bool open;        /* the transaction is open and no batch is being applied */
+    bool open;        /* the transaction is open between two batches */
     raft_index index; /* the last applied entry when the transaction began */
     raft_term term;
     uint64_t due_ms; /* deadline for committing the transaction */
@@ -418,7 +430,7 @@ struct replica_apply {
     bool held;          /* a worker thread writes the store, so the loop applies nothing */
     bool stalled;       /* nothing is applied before retry_ms */
     bool failed;        /* the last attempt ran out of space */
-    uint64_t failed_ms; /* when the current run of failures began */
+    uint64_t failed_ms; /* when the current series of failures began */
     uint64_t retry_ms;
     struct replica_applying batch;
 };
@@ -477,8 +489,8 @@ struct replica_snapshots {
     struct snapshot_meta newest;        /* its index is 0 if there is no snapshot */
     uint64_t next_ms;                   /* when to check whether a snapshot is due */
     struct replica_snapshot_work *work; /* the worker's current job, or NULL */
-    /* This snapshot replaces the state as soon as there is space, and no entry is applied before.
-     * Its index is 0 if no snapshot is waiting. */
+    /* A snapshot that is waiting for disk space. It replaces the state as soon as there is space,
+     * and no entry is applied until then. Its index is 0 if no snapshot is waiting. */
     struct snapshot_meta load_waits;
     unsigned store_holds; /* see replica_store_hold */
     struct {
@@ -499,14 +511,16 @@ struct replica_fresh {
     raft_index index;                 /* that leader's commit index at the first contact */
     raft_id chosen[FRESH_CHOSEN_MAX]; /* the servers that this one chose to bootstrap the cluster */
     size_t chosen_count;
-    /* this server voted for a chosen server but has no entry yet, so the file is kept */
+    /* This server has voted in a new cluster's first election but has no log entry yet, so the
+     * catching-up file is kept. */
     bool voted;
 };
 
 /* Recovery from peers.json. */
 struct replica_recovery {
-    bool done;                        /* the operator's configuration was appended to the log */
-    struct raft_configuration before; /* takes effect if a leader overwrites that entry */
+    bool done; /* the operator's configuration was appended to the log */
+    /* the configuration to use if a leader overwrites the appended one */
+    struct raft_configuration before;
 };
 
 /* The leadership transfer that precedes a graceful stop. */
@@ -523,8 +537,8 @@ struct replica_peer_statuses {
     size_t count;
     struct message_peer_status announced; /* what this server last sent */
     uint64_t announced_ms;
-    raft_id choice;          /* this server's choice to bootstrap the cluster, or 0 */
-    uint64_t choose_from_ms; /* earliest time for a new choice */
+    raft_id choice;          /* the server that this one chose to bootstrap the cluster, or 0 */
+    uint64_t choose_from_ms; /* earliest time to choose another server */
 };
 
 /* The members that each server cannot reach. */
@@ -595,8 +609,8 @@ struct replica {
     uint64_t term;
     bool leader_changed; /* the role, leader or term changed, or the link to the leader broke */
 
-    /* Any file may read the following state. Only the file named beside it may change it, which
-     * tests/check_includes.py verifies. */
+    /* Any file may read the following fields. Only the file named beside a field may change it.
+     * tests/check_includes.py verifies this. */
     struct replica_writes writes;                   /* replica_write.c */
     struct replica_reads reads;                     /* replica_read.c */
     struct replica_apply apply;                     /* replica_apply.c */
@@ -637,8 +651,8 @@ void replica_take(struct replica *replica, const struct raft_update *update);
 void replica_step(struct replica *replica, const struct raft_event *event, int *rc);
 /* Returns the event loop's cached time, plus the time that the machine has spent suspended. */
 uint64_t replica_now_ms(const struct replica *replica);
-/* Refreshes the cached time and returns it. Use this where an old time would be unsafe, such as for
- * leases, votes and pause detection. */
+/* Refreshes the cached time and returns it. Use this function where an outdated time would be
+ * unsafe, as for leases, votes and the detection of pauses. */
 uint64_t replica_clock_ms(struct replica *replica);
 /* Writes the name of server `id` to `out` and returns `out`, or returns "unknown". */
 const char *replica_server_name(const struct replica *replica, raft_id id, char *out,
@@ -661,15 +675,16 @@ int replica_open_parts(struct replica *replica, struct errmsg *err);
 
 /* replica_handover.c */
 /* Starts a leadership transfer to the best follower. Followers that are catching up are skipped,
- * because they cannot stand for election. Followers that are short of space are skipped too, unless
- * `short_too` is true and no other follower qualifies. Returns RAFT_OK if the transfer has started,
- * RAFT_EINVAL if no follower qualifies, or another error of RAFT_EVENT_TRANSFER. */
+ * because they cannot stand for election. Followers that are short of disk space are skipped too,
+ * unless `short_too` is true and no other follower qualifies. Returns RAFT_OK if the transfer has
+ * started, RAFT_EINVAL if no follower qualifies, or another error of RAFT_EVENT_TRANSFER. */
 int replica_transfer(struct replica *replica, bool short_too);
 void replica_hand_over_check(struct replica *replica, uint64_t now_ms);
 
 /* replica_space.c */
-/* Measures the free space once a second, or sooner if recent writes could have used up the reserve.
- * `bytes` is the size of the write that is about to be accepted. */
+/* Measures the free space if a second has passed since the last measurement, or if recent writes
+ * could have used up the reserved space. `bytes` is the size of the write that is about to be
+ * accepted. */
 void replica_space_check(struct replica *replica, size_t bytes);
 /* Returns whether server `id` has reported that it is short of space. */
 bool replica_space_is_short(const struct replica *replica, raft_id id);
@@ -686,13 +701,13 @@ const struct replica_peer_status *replica_peer_status_of(const struct replica *r
  * NULL. */
 bool replica_peer_status_is_recent(const struct replica *replica,
                                    const struct replica_peer_status *peer_status);
-/* Chooses server `id` to bootstrap the cluster. If a different server was chosen before, this call
- * only withdraws that choice, and a new choice is possible after REPLICA_CHOICE_MS. */
+/* Chooses server `id` to bootstrap the cluster. If a different server was chosen before, the call
+ * only withdraws the earlier choice. A new choice is then possible after REPLICA_CHOICE_MS. */
 void replica_choose(struct replica *replica, raft_id id);
 void replica_on_peer_status(struct replica *replica, raft_id from, struct slice payload);
 void replica_on_vitals(struct replica *replica, raft_id from, struct slice payload);
-/* Marks the vitals of a disconnected server as outdated, because it may restart with a different
- * version. Returns false if there were no current vitals. */
+/* Marks the health data of a disconnected server as outdated, because the server may restart with a
+ * different version. Returns false if the data was missing or already outdated. */
 bool replica_vitals_forget(struct replica *replica, raft_id id);
 /* Handles a MESSAGE_PRIMARY. */
 void replica_on_primary(struct replica *replica, raft_id from, struct slice payload);
@@ -713,8 +728,8 @@ void replica_journal_handed_over(struct replica *replica);
 void replica_journal_refused(struct replica *replica);
 void replica_journal_deinit(struct replica *replica);
 bool replica_journal_is_on(struct replica *replica);
-/* If the journal is on and `sender` is not NULL, appends the encoded `sender` of a renewal to
- * `out`. */
+/* Appends the encoded `sender`, the client that renews a session, to `out`. Does nothing if the
+ * journal is off or `sender` is NULL. */
 void replica_journal_renewal(struct replica *replica, const struct journal_entry *sender,
                              struct buffer *out);
 /* Converts a time from replica_now_ms to Unix time in milliseconds. */
@@ -724,7 +739,7 @@ uint64_t replica_wall_ms(const struct replica *replica, uint64_t at_ms);
 void replica_journal_leader(struct replica *replica, raft_id leader);
 void replica_journal_peer_lost(struct replica *replica, raft_id id);
 void replica_journal_servers_changed(struct replica *replica);
-/* Proposes the next queued note, if there is a leader. */
+/* Proposes the next journal entry that replica_note queued, if there is a leader. */
 void replica_journal_turn(struct replica *replica);
 void replica_journal_sweep(struct replica *replica, uint64_t now_ms);
 
@@ -734,20 +749,22 @@ int replica_pace_open(struct replica *replica, struct errmsg *err);
 /* Writes the frames that are due to the peers, and arms the timer for the next deadline. Called at
  * the end of replica_turn. */
 void replica_pace_flush(struct replica *replica);
-/* Writes the frames that are due now or that would become due while the committed entries are being
- * applied. Called before applying them. */
+/* Writes the queued frames that are due now, and those that would become due while the committed
+ * entries are being applied. Called before the entries are applied. */
 void replica_pace_send(struct replica *replica);
-/* Returns until when (uv_hrtime) new reads should be gathered after a request for `reads` reads has
- * gone to another server, or 0 if they should not wait. */
+/* Called after one request for `reads` reads was sent to another server. Returns the time
+ * (uv_hrtime) until which new reads should wait, so that they can share the next request. Returns 0
+ * if new reads should not wait. */
 uint64_t replica_pace_gather_reads_ns(size_t reads);
-/* Returns true if the leader should hold back its `waiting` writes to build a larger batch. If it
- * returns false, the caller proposes them. A leader calls this in every replica_turn. */
+/* Returns true if the leader should hold back its queued writes to build a larger batch. `waiting`
+ * is the number of those writes. If the result is false, the caller proposes the writes. A leader
+ * calls this function in every replica_turn. */
 bool replica_pace_gathers(struct replica *replica, size_t waiting);
 void replica_pace_answered(struct replica *replica, const struct raft_message *answer);
 /* Records that clients of follower `from` are waiting for the entries up to `last`. */
 void replica_pace_forwarded(struct replica *replica, raft_id from, raft_index last);
-/* Returns the due time to pass to peers_send_paced for `message`. Call it only once for each
- * message, because it updates the follower's pacing state. */
+/* Returns the time until which `message` may be delayed, for passing to peers_send_paced. Call it
+ * only once per message, because it updates the follower's struct replica_paced. */
 uint64_t replica_pace_due_ns(struct replica *replica, const struct raft_message *message);
 
 /* replica_disk.c */
@@ -759,8 +776,9 @@ void replica_snapshot_deinit(struct replica *replica);
 int replica_snapshot_open(struct replica *replica, struct errmsg *err);
 void replica_snapshot_turn(struct replica *replica, uint64_t now_ms);
 void replica_snapshot_stop(struct replica *replica);
-/* Handles a snapshot_load that began at `start_ms` and failed for lack of space, with error `rc`
- * and text `why`. The old state stays in place, and the load is retried until it succeeds. */
+/* Handles a snapshot_load that failed for lack of space. `start_ms` is when the load began, and
+ * `rc` and `why` are its error code and message. The old state stays in place, and the load is
+ * retried until it succeeds. */
 void replica_snapshot_wait(struct replica *replica, const struct snapshot_meta *meta, int rc,
                            const char *why, uint64_t start_ms);
 void replica_snapshot_want(struct replica *replica, raft_id from, raft_index index);
@@ -768,8 +786,8 @@ void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice
 void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct slice payload);
 
 /* replica_long.c */
-/* Starts a worker thread that applies only the next entry. If the entry cannot be read now,
- * applying is postponed. */
+/* Starts a worker thread that applies the next log entry, and only that entry. If the entry cannot
+ * be read now, applying is postponed. */
 void replica_long_start(struct replica *replica);
 
 /* replica_apply.c */
@@ -777,15 +795,16 @@ void replica_long_start(struct replica *replica);
 int replica_apply_open(struct replica *replica, struct errmsg *err);
 /* Stops applying entries for REPLICA_STALL_RETRY_MS, because the next one cannot be read. */
 void replica_apply_postpone(struct replica *replica);
-/* Suspends or resumes applying entries. It is suspended while a worker thread owns the store. */
+/* Suspends or resumes the applying of entries. Applying is suspended while a worker thread writes
+ * to the store. */
 void replica_apply_hold(struct replica *replica, bool held);
 /* Records that a snapshot or a worker thread has brought the store up to this entry. */
 void replica_apply_advance(struct replica *replica, raft_index index, raft_term term);
 /* Ends the process because the entry at `index` was written by a newer version. Skipping the entry
  * would make this server's state differ from that of the others. */
 _Noreturn void replica_apply_unknown(raft_index index, const struct command_result *result);
-/* Handles store error `rc` while applying. If the store is out of space or memory, applying is
- * retried after a delay. Any other error ends the process. */
+/* Handles store error `rc`, which occurred while entries were being applied. If the store is out of
+ * space or memory, the entries are retried after a delay. Any other error ends the process. */
 void replica_apply_failed(struct replica *replica, int rc, uint64_t now_ms);
 /* Like replica_apply_failed, for an attempt to replace the whole state that began at `start_ms`.
  * Such an attempt can be slow, so the retry delay grows with its duration. */
@@ -793,14 +812,15 @@ void replica_apply_replace_failed(struct replica *replica, int rc, uint64_t star
 /* Clears the out-of-space condition after a successful write to the store. */
 void replica_apply_succeeded(struct replica *replica);
 void replica_apply(struct replica *replica);
-/* Commits the store's open transaction, if there is one, and returns the store's result. After an
- * error, apply.index falls back to the last entry in the store, and the later entries are applied
- * again when there is space. */
+/* Commits the store's open transaction, if there is one, and returns the result of the commit.
+ * After an error, apply.index is reset to the last entry that the store contains. The later entries
+ * are applied again when there is space. */
 int replica_apply_flush(struct replica *replica);
 bool replica_apply_pending(const struct replica *replica);
 
 /* replica_write.c */
-/* This server has won an election. Its next batch begins with a LEADER_START command. */
+/* Records that this server has won an election, so that its next batch begins with a LEADER_START
+ * command. */
 void replica_write_elected(struct replica *replica);
 void replica_write_deinit(struct replica *replica);
 /* Returns false if memory is exhausted. The matching deinit function is safe to call either way. */
@@ -881,8 +901,8 @@ void replica_membership_turn(struct replica *replica, uint64_t now_ms);
 int replica_membership_remove(struct replica *replica, raft_id id, raft_index *index);
 /* Prevents a server that an operator removed from being added again for REPLICA_BAN_MS. */
 void replica_membership_ban(struct replica *replica, raft_id id, uint64_t now_ms);
-/* Lifts a server's ban when its connection closes. The server has presumably stopped, and an
- * operator who restarts it wants it to rejoin. */
+/* Lets a removed server be added again, once its connection closes. The server has presumably
+ * stopped, and an operator who restarts it wants it to rejoin. */
 void replica_membership_unban(struct replica *replica, raft_id id);
 /* Returns the gossip member with this Raft ID, or NULL if there is none. */
 const struct member *replica_member(const struct replica *replica, raft_id id);
@@ -913,8 +933,8 @@ void replica_primary_metrics(struct replica *replica);
  */
 void replica_autopilot_start(struct replica *replica, struct buffer *out);
 void replica_autopilot_turn(struct replica *replica, uint64_t now_ms);
-/* These functions return the next server to promote to voter and the next server to remove, or 0 if
- * there is none. */
+/* The first function returns the next server to promote to voter, and the second returns the next
+ * server to remove. Both return 0 if there is none. */
 raft_id replica_autopilot_promotion(const struct replica *replica, uint64_t now_ms);
 raft_id replica_autopilot_removal(const struct replica *replica, uint64_t now_ms);
 /* Appends the autopilot health report in the format that replica_health_decode reads. */
@@ -922,13 +942,14 @@ void replica_health_encode(struct replica *replica, struct buffer *out);
 
 /* replica_fresh.c */
 int replica_fresh_open(struct replica *replica, const struct raft_state *state, struct errmsg *err);
-/* These functions return whether a message may be passed to the Raft core or sent to another
- * server. They block election messages while this server is catching up. */
+/* The first function returns whether a received message may be passed to the Raft core. The second
+ * returns whether a message may be sent to another server. Both block election messages while this
+ * server is catching up. */
 bool replica_fresh_takes(struct replica *replica, const struct raft_message *message);
 bool replica_fresh_sends(const struct replica *replica, const struct raft_message *message);
 /* Records on disk that this server chose server `id` to bootstrap the cluster. */
 void replica_fresh_chose(struct replica *replica, raft_id id);
-/* Checks whether this server has caught up, after the Raft core has accepted `message`. */
+/* Checks whether this server has caught up. Call it after the Raft core has accepted `message`. */
 void replica_fresh_heard(struct replica *replica, const struct raft_message *message);
 /* Ends the catch-up phase, so that this server may vote. */
 void replica_fresh_end(struct replica *replica);

@@ -1,6 +1,6 @@
-/* This server's contributions to the journal (state/journal.h). It attaches evidence to the
- * commands that it proposes, and writes notes about events that it observes. Notes are queued here
- * until there is a leader. */
+/* This server's contributions to the journal (state/journal.h). The server attaches "evidence" to
+ * the commands that it proposes, such as who sent them. It also writes "notes", which are journal
+ * entries about events that it observes. Notes are queued here until there is a leader. */
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -11,9 +11,9 @@
 
 /* --- deciding what to record --- */
 
-/* Returns whether it is safe to write to the journal. An older server would exit on a command with
- * evidence. Older servers do not send vitals, so the journal starts once all servers have sent
- * them. A journal that already has entries stays on. */
+/* Returns whether it is safe to write to the journal. A server of an older version would exit on a
+ * COMMAND_ATTESTED. Such servers do not send MESSAGE_VITALS, so the journal starts once all servers
+ * have sent that message. A journal that already has entries stays on. */
 static bool journal_may_begin(struct replica *replica)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -43,9 +43,10 @@ bool replica_journal_is_on(struct replica *replica)
     return replica->journal.on;
 }
 
-/* Counts a command from the client in `evidence` and returns whether that client is muted. A client
- * that takes locks constantly would push all other history out of the journal, so it is muted until
- * it stays within the limit for a whole window. */
+/* Counts a command from the client that `evidence` describes. Returns true if the journal should
+ * ignore that client. A client that takes locks constantly would push all other history out of the
+ * journal. It is therefore ignored until it stays within the limit for a whole
+ * REPLICA_SENDER_WINDOW_MS. */
 static bool journal_mutes(struct replica *replica, const struct journal_entry *evidence)
 {
     const uint64_t window = replica_now_ms(replica) / REPLICA_SENDER_WINDOW_MS;
@@ -90,10 +91,9 @@ static bool journal_takes_locks(struct replica *replica, struct slice command)
     return locks > 0;
 }
 
-/* --- evidence --- */
+/* --- evidence: the circumstances that are attached to a command --- */
 
-/* Returns a copy of the evidence with this server's name added, unless it already names a
- * server. */
+/* Returns a copy of `evidence`. If `evidence` names no server, the copy gets this server's name. */
 static struct journal_entry journal_signed(const struct replica *replica,
                                            const struct journal_entry *evidence)
 {
@@ -137,7 +137,7 @@ uint64_t replica_wall_ms(const struct replica *replica, uint64_t at_ms)
     return wall_now_ms() - (replica_now_ms(replica) - at_ms);
 }
 
-/* --- notes --- */
+/* --- notes: journal entries that belong to no other command --- */
 
 void replica_note(struct replica *replica, const struct journal_entry *note)
 {
@@ -165,7 +165,8 @@ static void journal_on_noted(void *context, enum replica_error error,
 
     (void)result;
     replica->journal.noting = false;
-    /* After an error the sweep retries, because a duplicate note is better than a lost one. */
+    /* After an error, the entry stays queued and is retried later. A duplicate entry is better than
+     * a lost one. */
     if (error == REPLICA_OK) {
         (void)reader_string(&it);
         notes->size = (size_t)(it.end - it.at);
@@ -195,7 +196,7 @@ void replica_journal_peer_lost(struct replica *replica, raft_id id)
     if (id == replica->leader && replica->journal.cause == JOURNAL_SILENCE) {
         replica->journal.cause = JOURNAL_CONNECTION_LOST;
     }
-    /* A follower leaves this note to its leader. */
+    /* A follower that has a leader records nothing, because the leader records the event. */
     if (replica->role == RAFT_LEADER || replica->leader == 0) {
         replica_note(replica, &(struct journal_entry){
                                   .kind = JOURNAL_SERVER_UNREACHABLE,
@@ -219,8 +220,8 @@ void replica_journal_servers_changed(struct replica *replica)
     buffer_deinit(&names);
 }
 
-/* If this server hears from fewer than a majority of the voters, counting itself, appends a text
- * such as "2 of 5". */
+/* Appends a text such as "2 of 5" if this server is in contact with fewer than a majority of the
+ * voters. The count includes this server. */
 static void journal_count_heard(const struct replica *replica, struct buffer *out)
 {
     struct replica_vitals all[RAFT_SERVERS_MAX];
@@ -287,8 +288,8 @@ void replica_journal_leader(struct replica *replica, raft_id leader)
         }
         replica_note(replica, &note);
     }
-    /* This is the default cause for losing the new leader, until a more specific one is
-     * observed. */
+    /* If the new leader is lost later, record silence as the cause, unless a more specific cause is
+     * observed first. */
     journal->cause = JOURNAL_SILENCE;
 }
 

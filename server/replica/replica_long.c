@@ -1,5 +1,5 @@
-/* Applies slow commands on a worker thread, each in its own transaction. Slow commands are the last
- * command of a restore and commands that change many records, such as deleting a large tree or
+/* Applies slow commands on a worker thread, each in its own transaction. The last command of a
+ * restore is slow. So is any command that changes many records, such as deleting a large tree or
  * ending a session with many locks. While the worker runs, no other entry is applied, reads see the
  * previous state, and heartbeats continue. */
 
@@ -30,8 +30,8 @@ struct replica_long_work {
     int rc;
 };
 
-/* Only records the ended session, because this runs on the worker thread and the timers belong to
- * the event loop. */
+/* Records an ended session without removing its timer. This callback runs on the worker thread, and
+ * only the event loop may use the timers. */
 static void long_on_ended(void *context, const struct uuid *id, struct slice cause)
 {
     struct replica_long_work *work = context;
@@ -69,8 +69,8 @@ static void long_on_work(uv_work_t *request)
     }
 }
 
-/* Handles a command that failed, usually for lack of space. Its transaction was aborted, so it is
- * still the next command to apply and is retried until it succeeds. */
+/* Handles a command that failed, usually for lack of space. The transaction was aborted, so the
+ * command is still the next one to apply. It is retried until it succeeds. */
 static void long_failed(struct replica *replica, const struct replica_long_work *work)
 {
     const bool logged = replica->apply.failed;
@@ -169,8 +169,8 @@ void replica_long_start(struct replica *replica)
     struct raft_entry entry;
 
     assert(!replica->apply.held);
-    /* Only commands are applied on a worker. Any other entry gets here only because the event loop
-     * failed to read it a moment ago, so let the event loop try again. */
+    /* Only commands are applied on a worker. This function is called for another kind of entry only
+     * if the event loop has just failed to read that entry. Let the event loop try again. */
     if (!replica_log_entry(replica, replica->apply.index + 1, &entry) ||
         entry.type != RAFT_ENTRY_COMMAND) {
         replica_apply_postpone(replica);

@@ -1,4 +1,4 @@
-/* The leader's changes to the Raft configuration, which it makes one at a time. It adds new servers
+/* The leader's changes to the Raft configuration, made one at a time. The leader adds new servers
  * as non-voters, removes servers that left, and carries out autopilot's promotions and removals.
  * Removals that operators request also go through this file. */
 
@@ -199,9 +199,9 @@ static bool membership_update(struct replica *replica, const struct member *memb
     return true;
 }
 
-/* Removes an old server that has the same address as new server `id`, on the assumption that the
- * new server replaces it. A server that gossip reports as alive is never removed, whatever address
- * the new one claims. */
+/* Removes an old server that has the same address as the new server `id`, on the assumption that
+ * the new server replaces the old one. A server that gossip reports as alive is never removed, no
+ * matter which address the new server claims. */
 static bool membership_remove_namesake(struct replica *replica, raft_id id, const char *endpoint)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);
@@ -223,15 +223,15 @@ static bool membership_remove_namesake(struct replica *replica, raft_id id, cons
     return false;
 }
 
-/* Returns whether a server outside the configuration might belong to another cluster. It may have
- * bootstrapped its own cluster, or its data_dir may come from an old one. Its log would then have
- * the same indexes and terms as ours but different entries. If we added it, it would keep those
- * entries, and its state would differ from ours permanently.
+/* Returns whether a server outside the configuration might belong to another cluster. The server
+ * may have bootstrapped its own cluster, or its data_dir may come from an old cluster. Its log
+ * would then have the same indexes and terms as ours, but different entries. If we added the
+ * server, it would keep those entries, and its state would differ from ours permanently.
  *
- * A server that was removed from this cluster reports no leader. A server of another cluster also
- * reports none during an election, so a server with state must stay leaderless for
- * MEMBERSHIP_ELECTIONS election timeouts before we add it. Consul refuses only a second server in
- * bootstrap mode, and does not wait. */
+ * A server that was removed from this cluster reports that it has no leader. A server of another
+ * cluster reports the same during an election. To tell them apart, a server with Raft state must
+ * have no leader for MEMBERSHIP_ELECTIONS election timeouts before we add it. Consul refuses only a
+ * second server in bootstrap mode, and does not wait. */
 static bool membership_is_foreign(struct replica *replica, const struct member *member,
                                   uint64_t now_ms)
 {
@@ -256,8 +256,8 @@ static bool membership_is_foreign(struct replica *replica, const struct member *
                   "cluster; to move it to this cluster, stop it, empty its data_dir and restart it "
                   "without bootstrap mode: name=%s address=%s",
                   member->name, member->address);
-        /* The equality test above lets every such server in this sweep be logged, not only the
-         * first. */
+        /* The test for now_ms above ensures that all such servers found in this pass are logged,
+         * not only the first. */
         replica->admission.foreign_logged_ms = now_ms;
     }
     return true;
@@ -354,7 +354,8 @@ static bool membership_prune(struct replica *replica, uint64_t now_ms)
         return false;
     }
     if (member != NULL && member->status == MEMBER_FAILED) {
-        /* As in Consul, mark the member as left on all servers. A later sweep then removes it. */
+        /* As in Consul, mark the member as left on all servers. membership_remove_left then removes
+         * it later. */
         membership_log(server, "attempting removal of a failed server");
         (void)membership_force_leave(replica->membership, slice_from_text(member->name), false);
         return true;

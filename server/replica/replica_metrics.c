@@ -1,5 +1,5 @@
-/* The replica's metrics. Most gauges are updated when a client requests metrics and before each
- * interval ends. Other metrics are recorded as events happen. */
+/* The replica's metrics. Most gauges are updated when a client requests metrics, and at the end of
+ * each metrics interval. Other metrics are recorded as events happen. */
 
 #include "server/replica/replica_internal.h"
 
@@ -73,7 +73,8 @@ void replica_metrics(struct replica *replica)
     replica_primary_metrics(replica);
 }
 
-/* Only the leader can compute these gauges, so they are removed when it loses leadership. */
+/* Only the leader can compute these gauges, so they are removed when this server loses
+ * leadership. */
 static const enum metric leader_gauges[] = {
     METRIC_AUTOPILOT_HEALTHY,
     METRIC_AUTOPILOT_FAILURE_TOLERANCE,
@@ -112,8 +113,8 @@ static int follower_metric(struct metrics *metrics, enum metric_kind kind, const
     return metrics_add(metrics, kind, name, "", help);
 }
 
-/* Returns the metrics slot of follower `id`, creating it if necessary, or NULL if the follower is
- * not in the configuration. Slots of removed servers are reused. */
+/* Returns the metrics slot of follower `id`, and creates the slot if necessary. Slots of removed
+ * servers are reused. Returns NULL if the follower is not in the configuration. */
 static struct replica_follower *follower_of(struct replica *replica, raft_id id)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);

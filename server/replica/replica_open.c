@@ -34,7 +34,8 @@ static int open_store(struct replica *replica, bool *wiped, struct errmsg *err)
     return store_open(&options, &replica->store, wiped, err);
 }
 
-/* Returns the options for the Raft log. `path` is a 4096-byte buffer that must outlive them. */
+/* Returns the options for the Raft log. `path` is a 4096-byte buffer that must outlive the
+ * options. */
 static struct wal_options open_log_options(struct replica *replica, char *path)
 {
     const char *data_dir = replica->options.data_dir;
@@ -154,9 +155,10 @@ static int open_recover(struct replica *replica, struct raft_state *state, struc
     return rc == 0 ? replica_recover_end(replica, err) : rc;
 }
 
-/* Loads the newest readable snapshot if the store is empty or ends before the log begins. If there
- * is no space for the snapshot, the server still starts and waits for space, as a running server
- * would. A server that refused to start could neither vote nor report the problem. */
+/* Loads the newest readable snapshot if the store is empty, or if its last applied entry lies
+ * before the start of the log. If there is no space for the snapshot, the server still starts and
+ * waits for space, as a running server would. A server that refused to start could neither vote nor
+ * report the problem. */
 static int open_load_snapshot(struct replica *replica, const struct raft_state *state,
                               struct errmsg *err)
 {
@@ -199,8 +201,8 @@ static int open_load_snapshot(struct replica *replica, const struct raft_state *
     return rc;
 }
 
-/* Checks that the store is not ahead of the log. If it is, this server has lost log entries that it
- * acknowledged. */
+/* Checks that the store is not ahead of the log. A store that is ahead means that this server has
+ * lost log entries that it acknowledged. */
 static int open_check_log(const struct replica *replica, const struct raft_state *state,
                           struct errmsg *err)
 {
@@ -216,8 +218,8 @@ static int open_check_log(const struct replica *replica, const struct raft_state
         (unsigned long long)state->last_index, (unsigned long long)replica->apply.index, dir, dir);
 }
 
-/* Sets the initial commit index, and takes from the newest snapshot any configuration that is no
- * longer in the log. */
+/* Sets the initial commit index. If a Raft configuration is no longer in the log, takes it from the
+ * newest snapshot. */
 static void open_complete_state(const struct replica *replica, struct raft_state *state)
 {
     const struct snapshot_meta *newest = &replica->snapshots.newest;
@@ -243,7 +245,9 @@ static int open_core(struct replica *replica, const struct raft_state *state, st
                                    .election_ms = REPLICA_ELECTION_MS * multiplier,
                                    .heartbeat_ms = REPLICA_HEARTBEAT_MS * multiplier,
                                    .lease_ms = REPLICA_LEASE_MS * multiplier,
-                                   /* By this time the other servers' lease guards have expired. */
+                                   /* Delay the first election until the other servers'
+                                    * lease_guard_ms has passed, because they refuse votes until
+                                    * then. */
                                    .bootstrap_ms =
                                        (REPLICA_LEASE_MS + REPLICA_LOST_SPREAD_MS) * multiplier,
                                    .lost_spread_ms = REPLICA_LOST_SPREAD_MS * multiplier,

@@ -315,7 +315,7 @@ static void operator_transferring(struct replica *replica, struct replica_reques
     if (replica->role != RAFT_LEADER || replica->term != request->term) {
         if (replica->leader != 0) {
             operator_finish(replica, request, NULL, SLICE_EMPTY);
-        } /* Otherwise the election of the target is still in progress. */
+        } /* Otherwise the new leader has not been elected yet. */
     } else if (raft_transfer_target(replica->raft) == 0) {
         operator_finish(replica, request, "leadership transfer timeout", SLICE_EMPTY);
     }

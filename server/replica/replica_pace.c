@@ -1,9 +1,9 @@
 /* Decides when a busy leader sends messages to each follower (docs/internals/performance.md).
  *
- * Every message costs its receiver a wake-up, a sync and a transaction, however small it is. The
- * leader therefore collects new writes while a batch is in flight, and sends immediately only to
- * the followers that it needs for a quorum. Reads are batched in a similar way. To Raft, this looks
- * like a network with slightly more delay. A leader that is not busy delays nothing. */
+ * Even a small message costs its receiver a wake-up, a sync and a transaction. The leader therefore
+ * collects new writes while a batch is in flight. It sends immediately only to the followers that
+ * it needs for a quorum. Reads are batched in a similar way. To Raft, all this looks like a network
+ * with slightly more delay. A leader that is not busy delays nothing. */
 
 #include <stdlib.h>
 #include <sys/timerfd.h>
@@ -15,15 +15,17 @@ enum {
     PACE_BATCH_US_MAX = 3000, /* longest time that a busy leader delays a write to batch it */
     PACE_BATCH_WRITES = 256,  /* a batch with this many writes is proposed immediately */
     PACE_LULL_US = 200,       /* stop waiting for more writes if none arrives for this long */
-    /* Longest time that a busy leader delays a new commit index for a follower. */
+    /* Longest time that a busy leader waits before it tells a follower a new commit index. */
     PACE_NOTICE_US_MAX = 200,
-    PACE_ENTRIES_US = 1000, /* delay of entries for followers outside the quorum */
-    /* Delay of the heartbeats for consistent reads, for followers outside the quorum. */
+    PACE_ENTRIES_US = 1000, /* delay of entries for followers that the quorum does not need */
+    /* Delay of the heartbeats that confirm consistent reads, for followers that the quorum does not
+     * need. */
     PACE_ROUNDS_US = 5000,
     PACE_ENTRIES_MANY = 32, /* a message with this many entries is never delayed */
     PACE_BUSY_US = 400,  /* the leader is busy if a write follows the last batch within this time */
     PACE_ANSWER_US = 12, /* estimated time to apply a write and respond to its client */
-    /* After a request for this many reads, new reads are collected until the response arrives. */
+    /* If one request to the leader covers at least this many reads, new reads wait until the
+     * response arrives. */
     PACE_READS_MANY = 8,
     PACE_READS_US_MAX = 500, /* longest time that a busy server delays a read to batch it */
 };
@@ -71,9 +73,9 @@ static uint64_t pace_after(uint64_t ns, uint64_t us)
 
 /* --- batches --- */
 
-/* Returns when the waiting writes should be proposed. They wait while a batch is in flight. After
- * that, they wait for the clients of that batch to write again, as long as new writes keep
- * arriving. */
+/* Returns when the waiting writes should be proposed. The writes wait while a batch is in flight.
+ * After that batch completes, its clients are likely to write again, so the wait continues as long
+ * as new writes keep arriving. */
 static uint64_t pace_batch_due_ns(const struct replica_pace *pace)
 {
     const uint64_t latest_ns = pace_after(pace->since_ns, PACE_BATCH_US_MAX);
@@ -143,8 +145,9 @@ void replica_pace_flush(struct replica *replica)
         due_ns = replica->reads.gather_until_ns;
     }
     due_ns = due_ns == UINT64_MAX ? 0 : due_ns;
-    /* While writes are waiting, each new one postpones the deadline. Leave an earlier timer armed,
-     * because waking up too early is cheaper than rearming it every time. */
+    /* While writes are waiting, each new write postpones the deadline. Leave the timer at the
+     * earlier deadline, because waking up too early is cheaper than rearming the timer for every
+     * write. */
     if (due_ns != pace->armed_ns &&
         (pace->waiting == 0 || pace->armed_ns == 0 || due_ns < pace->armed_ns)) {
         const struct itimerspec when = {
@@ -198,8 +201,8 @@ static bool pace_is_ahead(const struct replica_paced *a, const struct replica_pa
     return a->round != b->round ? a->round > b->round : a->order < b->order;
 }
 
-/* Returns whether the follower is one of the fastest voters, which form a quorum with the leader. A
- * follower that falls behind drops out of that group as soon as another one overtakes it. */
+/* Returns whether the leader needs this follower for a quorum, which is true for the fastest
+ * voters. A follower drops out of that group as soon as another follower overtakes it. */
 static bool pace_is_needed(const struct replica *replica, const struct replica_paced *follower)
 {
     const struct raft_configuration *configuration = raft_configuration(replica->raft);

@@ -40,7 +40,8 @@ static void peer_status_send_scratch(struct replica *replica, raft_id to, uint8_
     }
 }
 
-/* Sends the status and vitals to server `to`, or to all connected servers if `to` is 0. */
+/* Sends this server's status and health data to server `to`, or to all connected servers if `to` is
+ * 0. */
 static void peer_status_send(struct replica *replica, raft_id to,
                              const struct message_peer_status *said)
 {
@@ -149,8 +150,8 @@ void replica_on_peer_status(struct replica *replica, raft_id from, struct slice 
         return;
     }
     if (replica_peer_status_of(replica, from) == NULL) {
-        /* The peer may have ignored the status that we sent before it knew of us, so send it
-         * again. */
+        /* The peer may have ignored our earlier status, because it did not know us yet. Send the
+         * status again. */
         replica_peer_status_announce_to(replica, from);
     }
     peer_status = peer_status_slot(replica, from);

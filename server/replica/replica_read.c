@@ -43,8 +43,8 @@ static void read_finish(struct replica *replica, struct replica_read *read,
     struct replica_freshness freshness;
 
     read->state = READ_DONE;
-    /* Commit the open transaction now. The caller may read later or on a worker thread, where it
-     * would not notice a failed commit. */
+    /* Commit the store's open transaction now. The caller may read later or on a worker thread, and
+     * would then not notice a failed commit. */
     if (replica_apply_flush(replica) != STORE_OK && read->consistency != REPLICA_STALE) {
         error = REPLICA_EFULLHERE;
     }
@@ -136,8 +136,8 @@ void replica_read_cancel(struct replica *replica, struct replica_read *read)
     }
 }
 
-/* Updates the reads that were sent as `request`. If `ok`, they now wait for `index` to be applied.
- * Otherwise they are queued again. */
+/* Updates the reads that were sent with the request number `request`. If `ok` is true, the reads
+ * now wait until the entry at `index` is applied. Otherwise they are queued again. */
 static void read_answer_local(struct replica *replica, uint64_t request, bool ok, raft_index index)
 {
     for (struct replica_read *read = TAILQ_FIRST(&replica->reads.waiting); read != NULL;
@@ -154,7 +154,8 @@ static void read_answer_local(struct replica *replica, uint64_t request, bool ok
     }
 }
 
-/* Sends one request for all queued consistent reads (if `quorum`) or all queued default reads. */
+/* Sends one request that covers all queued reads of one mode: the consistent reads if `quorum` is
+ * true, and otherwise the default reads. */
 static void read_ask(struct replica *replica, bool quorum)
 {
     uint64_t request = 0;
@@ -188,7 +189,7 @@ static void read_ask(struct replica *replica, bool quorum)
     }
     if (!asked) {
         read_answer_local(replica, request, false, 0);
-        replica->reads.dirty = false; /* The request could not be sent. The sweep retries. */
+        replica->reads.dirty = false; /* Sending failed. The periodic timeout check retries. */
     } else if (replica->role != RAFT_LEADER || (quorum && replica->reads.token_count > 0)) {
         const uint64_t until_ns = replica_pace_gather_reads_ns(count);
 
@@ -231,8 +232,9 @@ void replica_read_turn(struct replica *replica)
         return;
     }
     if (replica->reads.gather_until_ns > uv_hrtime()) {
-        /* If reads were just served, send the request in the next event loop iteration. By then
-         * their clients may have sent new reads, which can share it. */
+        /* If reads were just served, delay the next request until the next event loop iteration. By
+         * then the clients that were served may have sent new reads, which can share that
+         * request. */
         if (read_serve(replica)) {
             replica->reads.gather_until_ns = 0;
             replica_wake(replica);
@@ -273,11 +275,11 @@ void replica_read_answered(struct replica *replica, const struct raft_read *answ
         buffer_clear(&replica->scratch);
         message_put_answer(&replica->scratch, &reply);
         (void)peers_send(replica->peers, token.from, MESSAGE_READ_AT,
-                         /* If the response is lost, the follower resends. */
+                         /* If the response is lost, the follower repeats its request. */
                          buffer_slice(&replica->scratch));
         return;
     }
-    assert(false); /* The Raft core responds exactly once to each token. */
+    assert(false); /* The Raft core responds exactly once to each read request. */
 }
 
 void replica_on_read(struct replica *replica, raft_id from, struct slice payload)
@@ -310,7 +312,7 @@ void replica_on_read_at(struct replica *replica, struct slice payload)
     }
     read_answer_local(replica, answer.request, answer.status == MESSAGE_OK, answer.index);
     if (answer.status != MESSAGE_OK) {
-        /* Do not retry immediately. Wait for a new leader or for the sweep. */
+        /* Do not retry immediately. Wait for a new leader or for the periodic timeout check. */
         replica->reads.dirty = false;
     }
 }

@@ -3,14 +3,14 @@
  * appends that list to its log as a configuration entry and removes the file.
  *
  * Each survivor does this independently, and their logs may differ. The server with the most
- * up-to-date log (compared by last term, then by last index) must still win the election. All
- * servers therefore compute the new entry's term by adding the same step to the term of their last
- * entry. The step is large, because a lost server may have used the following terms for other
- * entries.
+ * up-to-date log (compared by last term, then by last index) must still win the election. Every
+ * server therefore computes the new entry's term by adding the same constant to the term of its
+ * last entry. The constant is large, because a lost server may have used the next few terms for
+ * other entries.
  *
  * The entry is written only once, even if the server stops before it removes the file. A second
- * entry would put this log ahead of longer logs, and entries that only those logs hold would be
- * lost. */
+ * entry would make this log look more up to date than longer logs. Entries that only those logs
+ * hold would then be lost. */
 
 #include <assert.h>
 #include <errno.h>
@@ -50,8 +50,8 @@ static int recover_fail(struct errmsg *err, const char *path, const char *what)
     return errmsg_set(err, STORE_ECORRUPT, "recovery failed to parse %.300s: %s", path, what);
 }
 
-/* Writes the server's name from the previous Raft configuration to `out`, or "" if it is not listed
- * there. All servers agree on that name, whereas their gossip data may differ. */
+/* Writes the server's name from the previous Raft configuration to `out`, or "" if the server is
+ * not listed there. All servers agree on that name, whereas their gossip data may differ. */
 static void recover_name(const struct raft_configuration *before, raft_id id, char *out,
                          size_t out_bytes)
 {
@@ -178,8 +178,8 @@ static bool recover_is_written(const struct raft_state *state,
     if (last->first != state->last_index ||
         last->term !=
             RECOVER_TERM_STEP + (state->run_count > 1 ? last[-1].term : state->prev_term)) {
-        /* This is not a recovery entry, whose term would be RECOVER_TERM_STEP after the previous
-         * entry's term. */
+        /* This entry does not come from peers.json. Such an entry's term exceeds the previous
+         * entry's term by RECOVER_TERM_STEP. */
         return false;
     }
     size = raft_configuration_encode(wanted, wanted_bytes);
@@ -262,8 +262,8 @@ int replica_recover_end(struct replica *replica, struct errmsg *err)
         return 0;
     }
     /* Allow this server to vote even if it was catching up. The operator has chosen the voters, and
-     * there may be no leader left to catch up with. Any votes in a log that this server lost belong
-     * to earlier terms. */
+     * there may be no leader left to catch up with. If this server has forgotten any votes, they
+     * belong to earlier terms and no longer matter. */
     rc = replica_fresh_forget(replica, err);
     if (rc != 0) {
         return rc;
@@ -278,9 +278,9 @@ int replica_recover_end(struct replica *replica, struct errmsg *err)
     return 0;
 }
 
-/* A leader with a more recent log may overwrite any of this server's unapplied entries, including
- * the recovery entry and an uncommitted configuration before it. Make the operator's configuration
- * the fallback for that case. */
+/* Makes the configuration from peers.json the one that the Raft core falls back to after a
+ * truncation. A leader with a more recent log may overwrite any of this server's unapplied entries.
+ * Those include the entry from peers.json and any uncommitted configuration before it. */
 void replica_recover_complete(struct replica *replica, struct raft_state *state)
 {
     const raft_index certain = replica->apply.index > 0 ? replica->apply.index : 1;

@@ -53,8 +53,9 @@ const struct command_observer replica_observer_template = {
     .session_end_recorded = session_on_end_record,
     .primary_changed = replica_primary_report};
 
-/* Starts the timers of all sessions with their full TTL, because a new leader cannot know when they
- * were last renewed. Call it once the store has everything that earlier terms committed. */
+/* Starts the timers of all sessions with their full TTL, because a new leader cannot know when the
+ * sessions were last renewed. Call this function once the store has everything that earlier terms
+ * committed. */
 void replica_session_start_timers(struct replica *replica)
 {
     const uint64_t now_ms = replica_now_ms(replica);
@@ -80,7 +81,8 @@ void replica_session_start_timers(struct replica *replica)
     store_read_end(&txn);
     if (rc == STORE_ENOTFOUND) {
         replica->sessions.timers_term = replica->term;
-        replica->sessions.held_ms = 0; /* The new timers need no extension for an earlier hold. */
+        /* New timers need no extension for an earlier suspension of expiry. */
+        replica->sessions.held_ms = 0;
         log_write(LOG_DEBUG, SESSION_LOG, "timers started: count=%zu",
                   session_timers_count(replica->sessions.timers));
     }
@@ -113,8 +115,8 @@ static void session_on_expiry_done(void *context, enum replica_error error,
 }
 
 /* Returns whether session expiry is suspended. While the store is full or a worker thread writes to
- * it, nothing is applied and renewals get no response. No session may expire then, because its
- * owner had no chance to renew it. */
+ * it, nothing is applied and renewals get no response. No session may expire during that time,
+ * because its owner has no chance to renew it. */
 static bool session_waits(const struct replica *replica)
 {
     return replica->apply.stalled || replica->apply.held;
@@ -136,15 +138,15 @@ static bool session_hold(struct replica *replica, uint64_t now_ms)
     return false;
 }
 
-/* Returns the journal evidence for an expired session. The result points into `last`, the session's
- * last renewal, which is NULL if this leader has received none. */
+/* Returns the details that the journal records about an expired session. `last` is the session's
+ * last renewal, or NULL if this leader has received none. The result points into `last`. */
 static struct journal_entry session_evidence(const struct replica *replica,
                                              const struct session_renewal *last)
 {
     struct journal_entry evidence = {0};
 
     if (last != NULL) {
-        /* The sender may be empty. */
+        /* Decoding fails harmlessly if no sender was recorded. */
         (void)journal_decode(slice_from(last->sender, last->size), &evidence);
         evidence.since_ms = replica_wall_ms(replica, last->at_ms);
     }
@@ -153,8 +155,8 @@ static struct journal_entry session_evidence(const struct replica *replica,
 }
 
 /* Proposes the destruction of the sessions that have expired. `now_ms` is the time at the start of
- * replica_turn. A fresh clock reading is not used, so a pause in the middle of replica_turn cannot
- * expire sessions before it is detected. */
+ * replica_turn. The clock is deliberately not read again. If the process is paused during
+ * replica_turn, sessions must not expire before the pause has been detected. */
 void replica_session_expire(struct replica *replica, uint64_t now_ms)
 {
     struct uuid id;
@@ -270,13 +272,13 @@ void replica_session_reap(struct replica *replica)
 
 /* --- renewals on the leader --- */
 
-/* The session's TTL has expired, but the command that destroys the session is not committed yet, so
- * its fate is unknown. The value differs from all store error codes. */
+/* Error code for a session whose TTL has expired, but whose destruction is not committed yet. Such
+ * a session may or may not survive. The value differs from all store error codes. */
 enum { SESSION_EENDING = -301 };
 
 /* Restarts the session's timer and sets `*found` to whether the session exists. The store must be
- * up to date. After an error the session may still exist, so the caller must not report it as
- * ended, or the client would abandon a live session. */
+ * up to date. After an error the session may still exist. The caller must then not report the
+ * session as ended, because the client would abandon a live session. */
 static int session_touch(struct replica *replica, const struct uuid *id, struct slice sender,
                          bool *found)
 {
@@ -322,7 +324,7 @@ static void session_answer_remote(struct replica *replica,
     buffer_clear(&replica->scratch);
     message_put_answer(&replica->scratch, &answer);
     (void)peers_send(replica->peers, remote->from, MESSAGE_RENEWED,
-                     /* If the response is lost, the follower resends. */
+                     /* If the response is lost, the follower repeats its request. */
                      buffer_slice(&replica->scratch));
 }
 
@@ -443,12 +445,13 @@ void replica_on_renewed(struct replica *replica, struct slice payload)
             if (answer.status == MESSAGE_OK) {
                 renewal->state = READ_WAITING;
                 renewal->found = answer.found;
-                /* The caller returns the session's record, which never changes. If the record is
-                 * already in the local store, there is no need to wait for the leader's index. A
-                 * server with a full disk might not reach that index for hours. */
+                /* The client's response needs only the session's record, which never changes. If
+                 * the record is already in the local store, there is no need to wait until the
+                 * leader's index is applied. A server with a full disk might not reach that index
+                 * for hours. */
                 renewal->index = session_is_here(replica, &renewal->id) ? 0 : answer.index;
             } else {
-                /* The sweep resends the renewal later. */
+                /* The periodic timeout check resends the renewal later. */
                 renewal->sent_ms = replica_now_ms(replica);
             }
             return;
@@ -472,7 +475,8 @@ static void session_on_local_read(void *context, enum replica_error error,
         if (error != REPLICA_OK || replica->role != RAFT_LEADER ||
             session_touch(replica, &renewal->id, buffer_slice(&renewal->sender), &renewal->found) !=
                 STORE_OK) {
-            renewal->state = READ_QUEUED; /* The renewal is retried after the next sweep. */
+            /* The renewal is retried after the next periodic timeout check. */
+            renewal->state = READ_QUEUED;
         } else {
             renewal->index = replica->apply.index;
             renewal->state = READ_WAITING;
@@ -483,7 +487,8 @@ static void session_on_local_read(void *context, enum replica_error error,
     free(local);
 }
 
-/* Starts a local renewal on the leader, where it waits for the same guarantees as a read. */
+/* Starts a local client's renewal on the leader. Like a read, the renewal first waits until the
+ * leadership is confirmed and the store is up to date. */
 static void session_ask_here(struct replica *replica, struct replica_renewal *renewal)
 {
     struct replica_remote_renewal *local = calloc(1, sizeof(*local));
@@ -601,7 +606,7 @@ void replica_session_stop(struct replica *replica)
 
         remote = TAILQ_FIRST(&replica->sessions.remote_renewals);
         TAILQ_REMOVE(&replica->sessions.remote_renewals, remote, entry);
-        free(remote); /* replica_read_stop has already ended its read. */
+        free(remote); /* replica_read_stop has already ended the renewal's read. */
     }
 }
 

@@ -1,5 +1,6 @@
-/* Takes snapshots to keep the Raft log short, sends them to servers that need one, and fetches and
- * installs them. server/snapshot manages the files. Slow steps run in libuv's thread pool. */
+/* Takes snapshots to keep the Raft log short, and sends them to servers that need one. Also fetches
+ * and installs snapshots from the leader. server/snapshot manages the files. Slow steps run in
+ * libuv's thread pool. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -216,9 +217,9 @@ static void snapshot_consider(struct replica *replica, uint64_t now_ms)
 
 /* --- sending --- */
 
-/* Responds with a chunk of the newest snapshot. If the peer requested a different snapshot, it
- * notices that from the response's header and starts over. Reading the file on the event loop is
- * acceptable, because the file was recently written or read and should be in the page cache. */
+/* Responds with a chunk of the newest snapshot. If the peer requested a different snapshot, the
+ * peer notices this from the response's header and starts over. Reading the file on the event loop
+ * is acceptable, because the file was recently written or read and should be in the page cache. */
 void replica_on_snapshot_get(struct replica *replica, raft_id from, struct slice payload)
 {
     const struct snapshot_meta *newest = &replica->snapshots.newest;
@@ -288,8 +289,8 @@ static void snapshot_fetch_end(struct replica *replica)
     memset(&replica->snapshots.fetch, 0, sizeof(replica->snapshots.fetch));
 }
 
-/* Abandons the current fetch, which usually fails for lack of space. The Raft core keeps requesting
- * the snapshot, so the log message is rate-limited. */
+/* Abandons the current fetch after an error, which is usually a lack of disk space. The Raft core
+ * keeps requesting the snapshot, so the log message is rate-limited. */
 static void snapshot_fetch_failed(struct replica *replica, const struct errmsg *err)
 {
     const uint64_t now_ms = replica_now_ms(replica);
@@ -375,7 +376,8 @@ void replica_on_snapshot_chunk(struct replica *replica, raft_id from, struct sli
         return;
     }
     if (replica->snapshots.work != NULL) {
-        /* A worker is busy. The request for the last chunk is repeated until it has finished. */
+        /* A worker is busy. This server keeps requesting the last chunk until the worker has
+         * finished. */
         return;
     }
     receive = replica->snapshots.fetch.receive;
@@ -418,7 +420,8 @@ static void snapshot_finished(struct replica *replica, struct replica_snapshot_w
         /* A worker is writing to the store. The Raft core will request the snapshot again. */
         return;
     }
-    (void)replica_apply_flush(replica); /* A failure is harmless: the snapshot has those writes. */
+    /* A failure is harmless, because the snapshot contains the uncommitted writes. */
+    (void)replica_apply_flush(replica);
     replica_apply_hold(replica, true);
     replica_step(replica, &event, &rc);
     if (rc != RAFT_OK) {
@@ -496,8 +499,8 @@ void replica_snapshot_turn(struct replica *replica, uint64_t now_ms)
     }
 }
 
-/* Cancels the snapshot job and waits for all worker threads, because they use the store, which is
- * about to be closed. */
+/* Cancels the snapshot job and waits for all worker threads. The workers use the store, and the
+ * store is about to be closed. */
 void replica_snapshot_stop(struct replica *replica)
 {
     if (replica->snapshots.work != NULL) {

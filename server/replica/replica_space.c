@@ -1,10 +1,10 @@
-/* Monitors the free space for the Raft log and the store. A leader that is out of space refuses
- * writes, even though the other servers could accept them, so it transfers leadership to a server
- * that has space.
+/* Monitors the free space for the Raft log and the store.
  *
- * Every server tells the others when it is short of space, which means that it has less than twice
- * the reserve at which a leader refuses writes. If all disks are about equally full, no server
- * qualifies and the leader stays, so leadership does not keep moving between servers. */
+ * A leader refuses writes once its free space falls below a reserve, even though the other servers
+ * could accept the writes. Such a leader therefore transfers leadership to a server that has space.
+ * A server counts as short of space if it has less than twice the reserve, and it reports that to
+ * the other servers. If all disks are about equally full, no server qualifies. The leader then
+ * stays, so that leadership does not keep moving between servers. */
 
 #include <stdio.h>
 #include <string.h>
@@ -14,7 +14,8 @@
 #include "server/base/log.h"
 #include "server/replica/replica_internal.h"
 
-/* How often the delay doubles between the leadership transfers of a leader that is out of space. */
+/* A leader that is out of space doubles the delay between its attempts to transfer leadership at
+ * most this many times. */
 enum { SPACE_TRIES_MAX = 6 };
 
 /* --- this server --- */
@@ -116,8 +117,8 @@ static struct slice space_word(const struct replica *replica)
     return slice_from(replica->space.announced ? "\1" : "\0", 1);
 }
 
-/* Tells a newly connected peer if this server is short of space, so that the peer does not transfer
- * leadership here. */
+/* If this server is short of space, reports that to a newly connected peer, so that the peer does
+ * not transfer leadership to this server. */
 void replica_space_peer_up(struct replica *replica, raft_id id)
 {
     if (replica->space.announced) {

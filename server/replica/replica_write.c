@@ -24,8 +24,8 @@ bool replica_write_pending(const struct replica *replica)
 
 /* --- accepting proposals --- */
 
-/* Returns the memory that a queued proposal uses. The struct is included, because it dominates for
- * small commands. */
+/* Returns the memory that a queued proposal uses. The size of the struct is included, because the
+ * struct is larger than a small command. */
 static size_t write_bytes(const struct replica_proposal *proposal)
 {
     return sizeof(*proposal) + proposal->command_size;
@@ -110,8 +110,9 @@ static enum replica_error write_refusal(struct replica *replica, struct slice co
     if (replica->disk.helpless) {
         return REPLICA_EDISK;
     }
-    /* Only the leader refuses writes to preserve the reserve. A follower has to apply whatever the
-     * leader commits, so it refuses writes only after applying has stalled. */
+    /* Only the leader refuses writes in order to keep the reserved space free. A follower has to
+     * apply whatever the leader commits, so it refuses writes only once it has become unable to
+     * apply entries. */
     if (((replica->space.store_full && replica->role == RAFT_LEADER) || replica->apply.stalled) &&
         command_grows(command)) {
         return REPLICA_EFULL;
@@ -213,8 +214,9 @@ struct write_turn {
     size_t local_taken;
 };
 
-/* Adds the commands that start a term. A new cluster's autopilot settings and ID are included here.
- * Otherwise a client could find the settings missing and base a check-and-set on that. */
+/* Adds the commands that start a term. In a new cluster, these also set the autopilot settings and
+ * the cluster ID. If the settings came later, a client could find them missing and base a
+ * check-and-set on that result. */
 static void write_collect_start(struct replica *replica, struct write_turn *turn)
 {
     size_t ends[3];
@@ -238,8 +240,9 @@ static void write_collect_start(struct replica *replica, struct write_turn *turn
     }
 }
 
-/* Adds forwarded batches while they fit. A batch gets a single response, so it is never split. The
- * first batch is added regardless of its size, unless local commands precede it. */
+/* Adds batches that other servers forwarded, as long as they fit. A batch gets a single response,
+ * so it is never split. The first batch is added regardless of its size, unless local commands
+ * precede it. */
 static void write_collect_remote(struct replica *replica, struct write_turn *turn)
 {
     turn->remote_at = turn->count;
@@ -280,8 +283,9 @@ static void write_collect_local(struct replica *replica, struct write_turn *turn
     }
 }
 
-/* Collects the commands to propose. The commands that start the term come first. Forwarded and
- * local commands take turns coming next, so that neither kind starves. */
+/* Collects the commands to propose. The commands that start the term come first. The order of
+ * forwarded and local commands alternates from one call to the next, so that neither kind
+ * starves. */
 static void write_collect(struct replica *replica, struct write_turn *turn)
 {
     memset(turn, 0, sizeof(*turn));
@@ -322,8 +326,8 @@ static void write_remote_drop(struct replica *replica, size_t taken)
 }
 
 /* Tells each proposer the term and index of its commands. The entries start at index `first`, in
- * the order that write_collect used. The responses travel on the same links as the entries, so they
- * arrive before a follower learns that the entries are committed. */
+ * the order that write_collect used. The responses travel on the same links as the entries, so a
+ * follower receives its response before it learns that the entries are committed. */
 static void write_accepted(struct replica *replica, const struct write_turn *turn, uint64_t term,
                            raft_index first)
 {
@@ -345,8 +349,8 @@ static void write_accepted(struct replica *replica, const struct write_turn *tur
     }
 }
 
-/* Proposes the waiting commands to the Raft core as one batch. While the disk or the quorum is far
- * behind, the commands stay in their bounded queues. */
+/* Proposes the waiting commands to the Raft core as one batch. While the local disk or the
+ * followers lag far behind, the commands stay in their queues, whose size is limited. */
 static void write_turn_leader(struct replica *replica)
 {
     struct write_turn turn;
@@ -419,8 +423,8 @@ static bool write_forward(struct replica *replica, uint32_t count)
     return true;
 }
 
-/* Forwards as many queued commands as one iteration allows. They share one message, except that
- * each command marked `alone` gets its own. */
+/* Forwards as many queued commands as one event loop iteration allows. The commands share one
+ * message, except that each command marked `alone` gets its own message. */
 static void write_turn_follower(struct replica *replica)
 {
     uint32_t taken = 0;
@@ -448,8 +452,8 @@ static void write_turn_follower(struct replica *replica)
 }
 
 /* Handles the leader's refusal of a proposal. The leader refuses a whole message even if only some
- * of its commands are at fault, for example those that need space. Each command of a refused batch
- * is therefore resent separately, unless the leader was merely busy. */
+ * of its commands are the cause, for example those that need disk space. Each command of a refused
+ * message is therefore resent separately, unless the leader was merely busy. */
 static void write_refused(struct replica *replica, struct replica_proposal *proposal,
                           enum replica_error error)
 {
@@ -480,7 +484,8 @@ void replica_on_proposed(struct replica *replica, struct slice payload)
         switch (answer.status) {
         case MESSAGE_OK:
             if (answer.index + proposal->position <= replica->apply.index) {
-                /* The entry was applied before we knew that it was ours, so its result is lost. */
+                /* The entry was applied before we learned that it holds our command, so its result
+                 * is lost. */
                 write_fail(proposal, REPLICA_ELOST);
             } else {
                 write_logged(replica, proposal, answer.term, answer.index + proposal->position);
@@ -545,8 +550,8 @@ struct replica_proposal *replica_write_at(struct replica *replica, raft_index in
     if (replica->writes.logged_count == 0) {
         return NULL;
     }
-    /* After a change of term, two proposals can wait for the same index. Only the one with the
-     * entry's term matches. */
+    /* After a change of term, two proposals can wait for the same index. The right one is the
+     * proposal whose term equals the entry's term. */
     const raft_term term = raft_term_at(replica->raft, index);
 
     for (struct replica_proposal *proposal =
@@ -633,8 +638,8 @@ void replica_write_leader_changed(struct replica *replica)
         buffer_clear(&replica->writes.remote_bytes);
         replica->writes.start_pending = false;
     }
-    /* Commands that we forwarded to the old leader may or may not be in its log. The sweep gives
-     * that leader some time to respond before it fails them. */
+    /* Commands that we forwarded to the old leader may or may not be in its log. Give the old
+     * leader some time to respond. After that, the periodic timeout check fails the commands. */
     replica->writes.leader_changed_ms = replica_now_ms(replica);
 }
 

@@ -14,22 +14,25 @@
 #include "server/role/client_dns.h"
 #include "server/role/client_ties.h"
 
-enum { CLIENT_PAUSE_MS = 3000 }; /* a gap this long between the one-second ticks is a pause */
+/* A gap this long between the one-second ticks means that the process was paused. */
+enum { CLIENT_PAUSE_MS = 3000 };
 
 struct client {
     struct daemon daemon;
     struct upstream *upstream;
     struct client_catalog catalog;
     struct client_ties ties;
-    struct client_dns *dns;        /* NULL if DNS is off */
-    struct upstream_call *telling; /* the coordinate update or journal note in progress, or NULL */
-    /* The length and the end of a pause that has not been reported to the servers yet. paused_ms is
-     * 0 if there is none. */
+    struct client_dns *dns; /* NULL if DNS is off */
+    /* the request in progress that sends a coordinate update or a journal event, or NULL */
+    struct upstream_call *telling;
+    /* The duration and the end time of a process pause that has not been reported to the servers
+     * yet. paused_ms is 0 if there is no such pause. */
     uint64_t paused_ms, woken_ms;
     bool restart_noted; /* A server has responded to the note that this agent has restarted. */
 };
 
-/* Passes all servers that may be alive to upstream, which finds out which of them respond. */
+/* Gives the upstream module the list of all servers that may be alive. That module finds out which
+ * of them respond. */
 static void client_on_member(void *context)
 {
     struct client *client = context;
@@ -54,7 +57,8 @@ static void client_on_member(void *context)
     upstream_set_servers(client->upstream, servers, count);
 }
 
-/* The node stays critical until the agent has synced, which needs a working connection. */
+/* Reconnects to a server immediately after a network outage. The node stays critical until the
+ * agent has synced, and syncing needs a working connection. */
 static void client_on_back(void *context)
 {
     struct client *client = context;
@@ -159,8 +163,8 @@ static void client_on_restart_noted(void *context, const struct upstream_answer 
     client->restart_noted = answer->status != 0; /* Version 0.3.0 responds with 404. */
 }
 
-/* Sends a journal note, if a server is connected and no other note or coordinate update is in
- * progress. */
+/* Asks a server to record an event of this agent in the journal. Does nothing if no server is
+ * connected, or if another such request or a coordinate update is in progress. */
 static void client_note(struct client *client, const char *target,
                         void (*done)(void *context, const struct upstream_answer *answer))
 {

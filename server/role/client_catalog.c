@@ -41,8 +41,8 @@ struct client_read {
 
 /* --- reads --- */
 
-/* Passes one registration to the reader: its checks if `checks` is true, and otherwise its service
- * or node. Returns false if a check is malformed. */
+/* Passes part of one registration to the reader. If `checks` is true, passes the registration's
+ * checks. Otherwise passes its service or node. Returns false if a check is malformed. */
 static bool client_tell(const struct agent_catalog_reader *reader,
                         const struct catalog_registration *registration, bool checks)
 {

@@ -13,7 +13,7 @@
 /* A catalog write in progress. */
 struct client_write {
     struct client_catalog *catalog;
-    agent_catalog_done done; /* NULL if the slot is free */
+    agent_catalog_done done; /* NULL if this struct is not in use */
     void *context;
     struct upstream_call *call; /* NULL if the call could not be allocated */
 };
@@ -40,7 +40,7 @@ struct client_catalog {
     uint64_t repairs;        /* agent_repairs() at the last change */
     uint64_t repaired_ms;    /* when that number last grew */
     unsigned repair_streak;  /* how often it has grown in quick succession */
-    uv_timer_t unsent;       /* fails the writes whose call could not be allocated */
+    uv_timer_t unsent; /* reports failure for the writes whose request could not be allocated */
 };
 
 /* Initializes `catalog`. Cannot fail. The other arguments are borrowed. `catalog` must stay valid
@@ -50,8 +50,8 @@ void client_catalog_init(struct client_catalog *catalog, uv_loop_t *loop, struct
 /* Returns the callbacks through which the agent reads and writes the catalog. They borrow
  * `catalog`. */
 struct agent_catalog client_catalog_of(struct client_catalog *catalog);
-/* Starts calling agent_catalog_changed whenever the catalog records of `node` change, including
- * through the agent's own writes. `agent` and `node` are borrowed. */
+/* Starts watching the catalog records of `node`, and calls agent_catalog_changed whenever they
+ * change. The agent's own writes count as changes too. `agent` and `node` are borrowed. */
 void client_catalog_watch(struct client_catalog *catalog, struct agent *agent, const char *node);
 /* Fails all reads and writes in progress, calling their callbacks, and closes the timers. Call it
  * after agent_free and before upstream_free. Does nothing for a zeroed struct. */

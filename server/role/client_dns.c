@@ -1,4 +1,5 @@
-/* Connects a client agent's DNS responder to the mirror, fetches mirror entries from the servers,
+/* Connects a client agent's DNS responder to the mirror, which is the agent's local copy of the
+ * catalog entries that DNS clients have looked up. This file fetches those entries from the servers
  * and saves the mirror to disk. */
 
 #include "server/role/client_dns.h"
@@ -14,19 +15,20 @@
 #include "server/snapshot/snapshot.h"
 
 enum {
-    TICK_MS = 1000, /* how often the responder is told the mirror's age */
-    /* Wait time of a blocking query. A server that has lost its leader reports that when the wait
-     * ends. */
+    TICK_MS = 1000, /* how often the DNS responder is told the age of the mirrored catalog data */
+    /* Wait time of a blocking query. If the server has lost its leader, the agent learns of that
+     * when the wait ends. */
     WAIT_S = 60,
     ANSWER_MS = WAIT_S * 1000 * 17 / 16 + 5000, /* the server adds up to 1/16 of jitter */
     SAVE_MS = 2000, /* delay before saving a change, so that changes are saved together */
-    /* Total size of the queued names that DNS threads want the mirror to fetch. */
+    /* Maximum total size of the queued names that DNS threads have asked to be fetched from the
+     * servers. */
     WANTS_BYTES_MAX = 64 * 1024,
 };
 
 #define STORE_BYTES ((size_t)64 << 20)
 
-/* The request that fetches one mirror entry from the servers. */
+/* A request that fetches one catalog entry for DNS from the servers. */
 struct client_dns_fetch {
     struct client_dns *dns;
     struct upstream_call *call; /* NULL if no request is in progress */
@@ -39,7 +41,7 @@ struct client_dns {
     struct store *store;
     struct mirror *mirror;
     struct dns_mirror source;
-    uv_timer_t timer; /* fires when the mirror has work to do */
+    uv_timer_t timer; /* fires when the mirror (the local copy of the catalog) has work to do */
     uv_timer_t save_timer;
     uv_async_t async; /* signals that `wants` is not empty */
     unsigned handles; /* number of open libuv handles */
@@ -51,7 +53,7 @@ struct client_dns {
     uv_work_t save;
     int save_rc;
     struct errmsg save_err;
-    uint64_t saved; /* the mirror version that is saved or is being saved */
+    uint64_t saved; /* the version of the mirrored data that is on disk or is being saved */
     bool stopped;
     struct client_dns_fetch fetches[MIRROR_ENTRIES_MAX];
 };
@@ -70,7 +72,8 @@ static void dns_on_timer(uv_timer_t *timer)
 
 static void dns_on_save_timer(uv_timer_t *timer);
 
-/* Lets the mirror send the requests that are due, and schedules a save if it has changed. */
+/* Lets the mirror (the local copy of the catalog) send the requests that are due. If the mirror has
+ * changed, schedules saving it to disk. */
 static void dns_turn(struct client_dns *dns)
 {
     const uint64_t now_ms = dns_now_ms();
@@ -174,7 +177,7 @@ static void dns_on_confirmed(void *context, bool good)
 
 /* --- callbacks for the DNS responder --- */
 
-/* Queues a name for the mirror to fetch. Runs on a DNS thread. */
+/* Queues a name whose catalog entry must be fetched from the servers. Runs on a DNS thread. */
 static void dns_want(void *context, enum dns_mirror_kind kind, struct slice name)
 {
     struct client_dns *dns = context;
@@ -234,8 +237,8 @@ static void dns_confirm(void *context)
 
 /* --- saving and loading the mirror --- */
 
-/* The snapshot format requires a Raft configuration, so the mirror's snapshots use this
- * placeholder. */
+/* The DNS data is saved in the snapshot format, which requires a Raft configuration. This
+ * placeholder is used for it. */
 static const struct raft_configuration no_servers = {.count = 1,
                                                      .servers = {{.id = 1, .voter = true}}};
 
@@ -301,12 +304,14 @@ static void dns_load(struct client_dns *dns, const char *data_dir)
     }
 }
 
-/* Opens the store and the mirror. The store is kept in memory, because LMDB does not validate its
- * files and a damaged file could crash the process. */
+/* Opens the store and the mirror of the catalog that it holds. The store is kept in memory, because
+ * LMDB does not validate its files and a damaged file could crash the process. */
 static int dns_open(struct client_dns *dns, const struct config *config, struct errmsg *err)
 {
     const char *data_dir = config->data_dir;
-    /* Saved entries must be released before the queries that wait for them fail. */
+    /* After a start, entries loaded from disk are withheld from DNS until a server confirms them or
+     * this time has passed. The time must end before the queries that wait for these entries time
+     * out. */
     const uint64_t most_ms = config->rpc_hold_timeout_ms / 2;
     const struct store_options options = {.bytes_max = STORE_BYTES};
     struct mirror_options mirror = {.withhold_ms =

@@ -1,9 +1,10 @@
 #ifndef SERVER_ROLE_CLIENT_DNS_H
 #define SERVER_ROLE_CLIENT_DNS_H
 
-/* DNS on a client agent. Queries are answered from a mirror (mirror.h) of the catalog entries that
- * clients have looked up, which is kept up to date from the servers. The mirror is held in memory,
- * and snapshots of it are saved in data_dir/dns for the next start. */
+/* DNS on a client agent. Queries are answered from the mirror (mirror.h), a local copy of the
+ * catalog entries that DNS clients have looked up. The agent keeps this copy up to date from the
+ * servers. The mirror is held in memory, and snapshots of it are saved in data_dir/dns for the next
+ * start. */
 
 #include "kv/util/errmsg.h"
 #include "server/daemon/daemon.h"
@@ -12,7 +13,7 @@
 
 struct client_dns;
 
-/* Loads the saved mirror and starts DNS. `daemon` and `upstream` are borrowed. `*out` is left
+/* Loads the saved DNS data and starts DNS. `daemon` and `upstream` are borrowed. `*out` is left
  * unchanged if ports.dns is off. Returns 0, or -1 with `err` set. The caller must pass `*out` to
  * client_dns_stop, even after a failure. */
 int client_dns_start(struct daemon *daemon, struct upstream *upstream, struct client_dns **out,

@@ -167,8 +167,9 @@ static int server_start(void *context, struct errmsg *err)
     return 0;
 }
 
-/* Stops each component before the ones that it needs. The agent stops before the replica. The
- * replica stops before the HTTP server, which still has to deliver the replica's final errors. */
+/* Stops each component before the components that it depends on. The agent stops before the
+ * replica. The replica stops before the HTTP server, because the HTTP server must still send the
+ * errors for requests that the replica aborts. */
 static void server_stop(void *context)
 {
     struct server *server = context;
@@ -209,8 +210,8 @@ static void server_on_handed_over(void *context)
     daemon_drain(&server->daemon);
 }
 
-/* Called when this server has left the cluster. It may still be the leader if its removal
- * failed. */
+/* Called when this server has left the cluster. If its removal from the Raft configuration failed,
+ * the server may still be the leader. */
 static void server_on_left(void *context)
 {
     struct server *server = context;
@@ -245,7 +246,8 @@ static void server_on_credentials(void *context, bool redial)
 {
     struct server *server = context;
 
-    (void)redial; /* The other servers close the connections that they no longer accept. */
+    /* No redial is needed. The other servers close any connection that they no longer accept. */
+    (void)redial;
     server_acl_refresh(&server->acl);
 }
 

@@ -29,9 +29,11 @@ struct server {
     struct server_acl acl;
     struct server_agent agent;
     struct server_ties ties;
-    uint64_t leaderless_ms;     /* how long this server has been without a leader */
-    uint64_t leaderless_log_ms; /* determines the value of leaderless_ms at the next log message */
-    bool leads;                 /* this server was the leader after the last leadership change */
+    uint64_t leaderless_ms; /* how long this server has been without a leader */
+    /* The missing leader is next logged when leaderless_ms exceeds this value by
+     * SERVER_LEADERLESS_LOG_FIRST_MS. */
+    uint64_t leaderless_log_ms;
+    bool leads;                   /* this server was the leader after the last leadership change */
     struct patroni_survey survey; /* computes the patroni.* metrics */
     uint64_t survey_age_ms;       /* time since the last survey ended */
     struct rpc rpc;
@@ -39,8 +41,9 @@ struct server {
     struct {
         bool counted; /* the fields below are up to date with the member list */
         bool any;
-        uint64_t gone_ms; /* when the last Consul server left; UINT64_MAX if one has not left */
-    } consul_servers;     /* the Consul servers among the gossip members */
+        /* when the last Consul server left; UINT64_MAX while any Consul server has not left */
+        uint64_t gone_ms;
+    } consul_servers; /* the Consul servers among the gossip members */
 };
 
 /* Starts to accept RPCs from Consul agents on the server port, and passes them to the HTTP server.

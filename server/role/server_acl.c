@@ -10,7 +10,7 @@
 
 enum {
     ACL_REAP_MS = 60 * 1000,
-    ACL_REAP_MAX = 512, /* most expired tokens that the leader removes per minute */
+    ACL_REAP_MAX = 512, /* maximum number of expired tokens that the leader removes per minute */
 };
 
 struct rights *server_acl_resolve(const struct config *config, struct store_txn *txn,
@@ -32,7 +32,8 @@ void server_acl_refresh(struct server_acl *acl)
     struct store_txn txn;
     struct caller caller;
 
-    acl->dns_due_ms = 1; /* If we fail below, this past time makes server_acl_turn retry. */
+    /* A time in the past, so that server_acl_turn retries if the code below fails. */
+    acl->dns_due_ms = 1;
     if (acl->daemon == NULL || store_read_begin(replica_store(acl->replica), &txn) != STORE_OK) {
         return;
     }
@@ -68,8 +69,8 @@ static void acl_on_change(struct watch *watch)
 
 /* --- the leader --- */
 
-/* Proposes an ACL command. If memory runs out, the encoding is truncated and the replica rejects
- * it. */
+/* Proposes an ACL command to Raft. If memory runs out, the encoded command is truncated, and the
+ * replica rejects it. */
 static void acl_propose(struct server_acl *acl, enum acl_verb verb, const struct acl_record *record,
                         replica_propose_done done)
 {
@@ -115,7 +116,8 @@ static void acl_initialize(struct server_acl *acl)
     acl_propose(acl, ACL_INITIALIZE, &token, acl_on_initialized);
 }
 
-/* Ignores errors, because the next pass finds any token that is still there. */
+/* Ignores errors, because the next search for expired tokens finds any token that was not
+ * deleted. */
 static void acl_on_reaped(void *context, enum replica_error error,
                           const struct command_result *result)
 {

@@ -1,9 +1,9 @@
 #ifndef SERVER_ROLE_SERVER_ACL_H
 #define SERVER_ROLE_SERVER_ACL_H
 
-/* A server's background work for ACLs. Every server keeps the DNS responder's permissions in step
- * with the DNS token. The leader also creates the built-in ACL records and the configured
- * management token, and removes expired tokens. */
+/* A server's background work for ACLs. Every server updates the DNS responder's permissions
+ * whenever those of the DNS token change. The leader also creates the built-in ACL records and the
+ * configured management token, and removes expired tokens. */
 
 #include "kv/watch.h"
 #include "server/daemon/daemon.h"
@@ -34,9 +34,9 @@ void server_acl_refresh(struct server_acl *acl);
 /* Stops the background work and removes the watch. */
 void server_acl_stop(struct server_acl *acl);
 
-/* Looks up the token with this secret in `txn` and fills `*out` with the corresponding caller.
- * Returns the permissions that `*out` points to, which must be released with free(). Returns NULL
- * if ACLs are disabled or the token is unknown. */
+/* Looks up the ACL token with this secret in `txn`, and fills `*out` so that it describes a caller
+ * with that token. Returns the token's permissions. `*out` points to them, and they must be
+ * released with free(). Returns NULL if ACLs are disabled or the token is unknown. */
 struct rights *server_acl_resolve(const struct config *config, struct store_txn *txn,
                                   struct slice secret, struct caller *out);
 

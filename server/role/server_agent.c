@@ -117,7 +117,7 @@ static void server_agent_fetch(void *context, struct slice node, bool stale,
         return;
     }
     fetch->way = way;
-    /* Every valid secret fits. */
+    /* The buffer is large enough for every valid secret. */
     (void)slice_copy_text(reader->token, fetch->token, sizeof(fetch->token));
     fetch->reader = *reader;
     buffer_append_slice(&fetch->node, node);
@@ -129,8 +129,9 @@ static void server_agent_fetch(void *context, struct slice node, bool stale,
                  server_agent_on_read, fetch);
 }
 
-/* A denied write whose callback is pending. The callback must not run inside the caller, so it is
- * deferred by closing a libuv handle. */
+/* A write that ACLs have denied and whose completion callback has not run yet. The callback must
+ * not run before the write function returns. It is therefore called from the close callback of a
+ * libuv handle. */
 struct server_agent_denial {
     uv_idle_t handle;
     struct command_result result;
@@ -164,7 +165,8 @@ static void server_agent_send(const struct server_agent *way, struct slice token
     struct server_agent_denial *denial =
         rc == CALLER_EDENIED || rc == CALLER_EMISSING ? malloc(sizeof(*denial)) : NULL;
 
-    /* After an error, propose an empty command. It fails, and the agent retries. */
+    /* If the permission check itself failed, propose an empty command instead. That command fails,
+     * and the agent then retries the write. */
     if (denial == NULL) {
         const struct journal_entry evidence = {.text[JOURNAL_AGENT] =
                                                    slice_from_text(way->config->node_name)};
@@ -178,7 +180,7 @@ static void server_agent_send(const struct server_agent *way, struct slice token
     uv_close((uv_handle_t *)&denial->handle, server_agent_on_denied);
 }
 
-/* If memory runs out, the encoding is truncated and the replica rejects it. */
+/* If memory runs out, the encoded command is truncated, and the replica rejects it. */
 static void server_agent_register(void *owner, struct slice token,
                                   const struct catalog_registration *registration,
                                   agent_catalog_done done, void *context)

@@ -14,8 +14,8 @@ static void dns_tick(void *context, struct dns_server *responder)
 
     dns_server_set_absent(responder, !replica_has_state(dns->replica));
     replica_freshness(dns->replica, &freshness);
-    /* Without a leader, the age is the time since the last contact with one. If there never was any
-     * contact, last_contact_ms is 0 and the age stays unknown. */
+    /* Without a leader, the store's age is the time since the last contact with a leader. If there
+     * never was any contact, last_contact_ms is 0 and the age stays unknown. */
     if (freshness.known_leader || freshness.last_contact_ms > 0) {
         dns_server_set_fresh(responder, now_ms - freshness.last_contact_ms);
     }
@@ -26,7 +26,8 @@ static void dns_on_read(void *context, enum replica_error error,
 {
     struct server_dns *dns = context;
 
-    (void)freshness; /* After a successful default read, the store is up to date. */
+    /* A successful read in the default consistency mode means that the store is up to date. */
+    (void)freshness;
     dns->reading = false;
     daemon_dns_confirmed(dns->dns, error == REPLICA_OK);
 }

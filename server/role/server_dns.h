@@ -1,8 +1,9 @@
 #ifndef SERVER_ROLE_SERVER_DNS_H
 #define SERVER_ROLE_SERVER_DNS_H
 
-/* DNS on a server, which answers from the replica's store. This module tells the responder how
- * stale the store is, and confirms with the leader that it is current when the responder asks. */
+/* DNS on a server. Queries are answered from the server's replicated store. This module tells the
+ * DNS responder how stale the store is. At the responder's request, it also checks with the leader
+ * that the store is up to date. */
 
 #include "server/daemon/daemon_dns.h"
 #include "server/replica/replica.h"
@@ -10,7 +11,8 @@
 struct server_dns {
     struct daemon_dns *dns; /* NULL if DNS is off */
     struct replica *replica;
-    struct replica_read read; /* the read that confirms that the store is current */
+    /* the read that checks with the leader that the store is up to date */
+    struct replica_read read;
     bool reading;
 };
 

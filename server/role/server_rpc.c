@@ -3,8 +3,8 @@
  * A Consul agent sends requests to any server that it finds through gossip. If Proconsul servers
  * responded alongside Consul servers, there would be two stores, and each lock could have two
  * holders. A Proconsul server therefore refuses these requests while any Consul server is a member,
- * even a dead one. That ends when the state has been migrated and `force-leave -prune` has removed
- * the Consul servers (docs/how-to/migration.md). */
+ * even a dead one. It starts serving them when the state has been migrated and `force-leave -prune`
+ * has removed the Consul servers (docs/how-to/migration.md). */
 
 #include "server/base/duration.h"
 #include "server/net/port.h"
@@ -12,11 +12,11 @@
 #include "server/state/restore.h"
 
 enum {
-    /* For this long after the last Consul server has left, an imported copy of its state may serve
-     * stale reads, such as those for DNS. */
+    /* For this long after the last Consul server has left, this server may serve stale reads, such
+     * as DNS lookups, from the state that it imported from Consul. */
     RPC_HANDOVER_MS = 30 * 1000,
-    /* After this long without a leader, which is more than an election takes, only stale reads are
-     * served. The agent may find another server that knows a leader. */
+    /* After this long without a leader, only stale reads are served. The Consul agent can then look
+     * for another server that knows a leader. A normal election takes less time. */
     RPC_LEADERLESS_MS = 3000,
 };
 

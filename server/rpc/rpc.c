@@ -1,7 +1,8 @@
-/* Translates Consul RPC calls into HTTP requests, and HTTP responses into RPC replies. A call
- * consists of two MessagePack values, a header and a body, and so does its reply. The next call is
- * sent only after the reply. A snapshot exchange has one value in each direction, and the archive
- * follows the value. */
+/* Translates Consul RPC calls into HTTP requests, and HTTP responses into RPC replies.
+ *
+ * A call consists of two MessagePack values, a header and a body. A reply has the same form. A
+ * client sends its next call only after it has received the reply. A snapshot request and its reply
+ * are different: each is a single value, which may be followed by the snapshot archive. */
 
 #include "server/rpc/rpc.h"
 
@@ -66,8 +67,9 @@ static void call_forget(void *context, void *state, bool all)
     (void)call_hold(context, call, call->in.size);
 }
 
-/* Appends `bytes` to a call that consists of `values` values. call->values reaches 0 when the call
- * is complete. Returns false if a memory limit is exceeded. */
+/* Appends `bytes` to a partly received call. `values` is the number of MessagePack values in a
+ * complete call. call->values reaches 0 when the call is complete. Returns false if a memory limit
+ * is exceeded. */
 static bool call_gather(struct rpc *rpc, struct call *call, struct slice bytes, uint64_t values)
 {
     if (call->in.size == 0) {
@@ -98,8 +100,8 @@ static bool call_admit(const struct rpc *rpc, struct call *call, struct slice bo
 
     if (service < needed) {
         buffer_append_text(&call->error, replica_strerror(REPLICA_ENOLEADER));
-        /* The words "session shutdown" also make a Consul agent drop the connection. It would
-         * otherwise try to reuse the dead connection after this server restarts. */
+        /* The words "session shutdown" make a Consul agent also drop the connection. The agent
+         * would otherwise try to reuse the dead connection after this server restarts. */
         buffer_append_text(&call->error,
                            service == RPC_SERVES_NO_MORE ? " (session shutdown)" : "");
     } else if (!(local && datacenter.size == 0) &&
@@ -183,7 +185,8 @@ static void call_fail(struct call *call)
     }
 }
 
-/* Starts a map with Consul's query metadata. The caller must add `more` further members. */
+/* Starts a MessagePack map and writes Consul's query metadata into it. `more` is the number of
+ * additional members that the caller must then append. */
 static void put_query_meta(const struct rpc *rpc, uint64_t index, size_t more, struct buffer *out)
 {
     msgpack_packer packer = pack_into(out);

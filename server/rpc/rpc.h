@@ -13,13 +13,14 @@ enum {
     RPC_CALL_BYTES_MAX = 16 * 1024 * 1024,
     /* maximum size of one response as JSON, which is buffered in full */
     RPC_ANSWER_BYTES_MAX = 64 * 1024 * 1024,
-    /* maximum memory for all calls and replies in progress; above it, only small ones are
-     * accepted */
+    /* Maximum memory for all calls and replies in progress. Above this limit, only small calls and
+     * replies are accepted. */
     RPC_HELD_BYTES_MAX = 256 * 1024 * 1024,
 };
 
-/* The calls that this server can currently serve. Other calls fail with "No cluster leader", the
- * only error that makes an agent retry on another server without reporting it to its client. */
+/* Says which calls this server can currently serve. Other calls fail with "No cluster leader". That
+ * is the only error after which a Consul agent retries on another server instead of passing the
+ * error to its own client. */
 enum rpc_service {
     RPC_SERVES_NO_MORE, /* no calls, because the server is shutting down */
     RPC_SERVES_NONE,

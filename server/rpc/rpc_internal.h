@@ -24,12 +24,15 @@ struct rpc_method {
      * "A=text" requires it to equal the text. */
     const char *when;
     const char *request; /* the HTTP method and target; query options are appended */
-    /* The reply member that holds the response, next to the query metadata. If NULL, the response
-     * is the whole reply. */
+    /* The name of the member of the RPC reply that receives the HTTP response body. The reply's
+     * other members are the query metadata. If NULL, the response body is the whole reply. */
     const char *member;
-    const char *body;   /* the path of the call's member to send as JSON; "" sends the whole call */
-    const char *answer; /* JSON that replaces a successful response */
-    const char *error;  /* If set, the call fails with this error and no request is made. */
+    /* The path of the call's member that is sent as the JSON request body. "" sends the whole
+     * call. */
+    const char *body;
+    /* If set, this JSON is used instead of the body of a successful HTTP response. */
+    const char *answer;
+    const char *error; /* If set, the call fails with this error and no request is made. */
     unsigned flags;
 };
 

@@ -13,7 +13,7 @@
 #define DELETE(target) .request = "DELETE /v1/" target
 #define KV_PUT(more) PUT("kv/{DirEnt.Key}?flags={#DirEnt.Flags}" more, "DirEnt.Value"), .flags = RPC_RAW
 #define DONE .answer = "{}"
-/* blocks, so that agents do not poll in a tight loop */
+/* A read with an empty result. It supports blocking, so that agents do not poll in a tight loop. */
 #define NOTHING(name) READ("internal/nothing", name)
 #define NO_CONNECT .error = "Connect must be enabled in order to use this endpoint"
 #define MISSING(what) .error = what ": not supported by Proconsul, see docs/reference/compatibility.md"
@@ -108,7 +108,7 @@ static const struct rpc_method methods[] = {
     {"ACL.BindingRuleList", READ("acl/binding-rules", "BindingRules"), .flags = RPC_LIST},
     {"ACL.BindingRuleRead", READ("acl/binding-rule/{BindingRuleID}", "BindingRule")},
     {"ACL.Login", .request = "POST /v1/acl/login", .body = "Auth"},
-    /* Agents call this until they see that all servers have ACLs enabled. */
+    /* Consul agents call this method until they see that all servers have ACLs enabled. */
     {"ACL.GetPolicy", .error = "ACL not found"},
     /* This endpoint explains that legacy ACLs are not supported. */
     {"ACL.", READ("acl/list", NULL)},

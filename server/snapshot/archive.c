@@ -151,7 +151,7 @@ void archive_clean(const char *folder)
             (size_t)size >= sizeof(scratch.path)) {
             continue;
         }
-        if (unlink(scratch.path) != 0 && /* The entry is a directory. */
+        if (unlink(scratch.path) != 0 && /* If unlink fails, the entry is a directory. */
             snapshot_dir_open_existing(scratch.path, &scratch.dir, &ignored) == SNAPSHOT_OK) {
             scratch_close(&scratch);
         }
@@ -285,9 +285,9 @@ static int writer_state(struct archive_writer *writer, int64_t now_ms,
     return rc == SNAPSHOT_OK ? writer_pad(writer, offset) : rc;
 }
 
-/* Writes meta.json in the form of hashicorp/raft's SnapshotMeta. "Peers" is left empty because it
- * only repeats the servers in another encoding. "Version" tells a reader which format state.bin has
- * (see ARCHIVE_VERSION). */
+/* Writes meta.json in the form of hashicorp/raft's SnapshotMeta. "Peers" is left empty, because it
+ * would only repeat the list of servers in another encoding. "Version" identifies the format of
+ * state.bin (see ARCHIVE_VERSION). */
 static void put_meta(struct buffer *out, unsigned version, const struct snapshot_meta *meta,
                      struct slice servers, int64_t now_ms)
 {
@@ -432,7 +432,7 @@ struct archive {
     struct restore_sum sum;
     struct restore_sum sum_without_ties; /* see archive_omit_ties */
     bool omits_ties;
-    /* The next fields replace `reader` when state.bin is in Consul's format. */
+    /* If state.bin is in Consul's format, the following fields are used instead of `reader`. */
     struct archive_import *import;
     char *mapped;          /* state.bin mapped into memory; NULL if it is in Proconsul's format */
     struct reader rest;    /* the part of `mapped` that is not translated yet */

@@ -19,9 +19,9 @@
 #include "server/state/restore.h"
 
 enum {
-    /* The "Version" field of meta.json. Consul accepts only 0 and 1, so it rejects a Proconsul
-     * archive, which it could not read, before it changes anything. Older Proconsul archives have
-     * version 1 and are still readable. */
+    /* The "Version" field of meta.json. Consul cannot read Proconsul's format. It accepts only
+     * versions 0 and 1, so this value makes Consul reject the archive before it changes anything.
+     * Older Proconsul archives have version 1, and Proconsul can still read them. */
     ARCHIVE_VERSION = 2,
     ARCHIVE_META_BYTES_MAX = 256 * 1024, /* maximum size of meta.json */
     ARCHIVE_SUMS_BYTES_MAX = 4 * 1024,   /* maximum size of SHA256SUMS */
@@ -35,17 +35,18 @@ int archive_file_open(const char *folder, int *fd, struct errmsg *err);
 int archive_file_write(const char *folder, int fd, struct slice bytes, uint64_t offset,
                        struct errmsg *err);
 
-/* A callback that writes state.bin in Consul's format to `fd`, a file in the directory `folder`. It
- * sets `index`, `term` and `bytes` in `meta`, and reports errors like archive_file_write. */
+/* A callback that writes state.bin in Consul's format to `fd`, a file in the directory `folder`.
+ * The callback sets `index`, `term` and `bytes` in `meta`, and reports errors like
+ * archive_file_write. */
 typedef int (*archive_export)(struct store *store, const char *folder, int fd,
                               struct snapshot_meta *meta, struct errmsg *err);
 
-/* A translator for a state.bin in Consul's format. The caller embeds it in a struct of its own,
+/* A translator for a state.bin in Consul's format. The caller embeds this struct in a larger one,
  * which must outlive the archive. */
 struct archive_import {
-    /* Translates the next item in `state` and appends any number of records to `piece` with
-     * restore_record_put. `first` is true at the start of the file, which is read twice. On
-     * failure, returns false and sets `err`. */
+    /* Translates the next item in `state`, and appends the resulting records to `piece` with
+     * restore_record_put. An item may yield any number of records. The file is read twice, and
+     * `first` is true at the start of each pass. On failure, returns false and sets `err`. */
     bool (*next)(struct archive_import *import, struct reader *state, bool first,
                  struct buffer *piece, struct errmsg *err);
     struct restore_origin origin; /* initially zero; its index stays 0 for a Proconsul archive */
@@ -66,12 +67,12 @@ int archive_save(struct store *store, const struct raft_configuration *configura
 void archive_clean(const char *folder);
 
 struct archive;
-/* Unpacks the untrusted archive file `from` into the directory `folder` and verifies its checksums
- * and every record. The descriptor is borrowed for the call and is read from offset 0, whatever its
- * position. The caller frees `*out` with archive_free.
+/* Unpacks the untrusted archive file `from` into the directory `folder`, and verifies its checksums
+ * and every record. The descriptor is borrowed for the call. It is read from offset 0, regardless
+ * of its file position. The caller frees `*out` with archive_free.
  *
- * Fails with SNAPSHOT_ECORRUPT or SNAPSHOT_EFORMAT if the archive cannot be restored, using
- * Consul's message where Consul has one. Fails with SNAPSHOT_EFULL like archive_save. */
+ * Fails with SNAPSHOT_ECORRUPT or SNAPSHOT_EFORMAT if the archive cannot be restored. The message
+ * is Consul's if Consul has the same error. Fails with SNAPSHOT_EFULL like archive_save. */
 int archive_open(int from, const char *folder, uint64_t state_bytes_max,
                  struct archive_import *import /* NULL: reject Consul's format */,
                  struct archive **out, struct errmsg *err);
@@ -87,12 +88,12 @@ struct slice archive_description(const struct archive *archive);
 /* Returns the metadata of state.bin. For Consul's format, only index, term and size are set. The
  * result is valid until archive_free. */
 const struct snapshot_meta *archive_meta(const struct archive *archive);
-/* Appends about `bytes_max` bytes of the next records to `out`, encoded with restore_record_put.
- * Skips the tables that a restore does not replace. Returns SNAPSHOT_ENOTFOUND when no records are
- * left. */
+/* Appends the next records to `out`, about `bytes_max` bytes in total. The records are encoded with
+ * restore_record_put. Tables that a restore does not replace are skipped. Returns
+ * SNAPSHOT_ENOTFOUND when no records are left. */
 int archive_next(struct archive *archive, struct buffer *out, size_t bytes_max, struct errmsg *err);
-/* Returns the next record of any table, for callers that inspect the archive instead of restoring
- * it with archive_next. `*key` and `*value` are valid until the next call. Returns
+/* Returns the next record without skipping any table. Use this function to inspect an archive, and
+ * archive_next to restore one. `*key` and `*value` are valid until the next call. Returns
  * SNAPSHOT_ENOTFOUND after the last record. */
 int archive_record(struct archive *archive, enum store_table *table, struct slice *key,
                    struct slice *value, struct errmsg *err);

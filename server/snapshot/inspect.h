@@ -11,15 +11,15 @@
 
 struct snapshot_inspect_options {
     const char *dir; /* the snapshot directory */
-    /* One file in `dir`. NULL selects every complete snapshot, or only the newest if `records` is
-     * set. */
+    /* The name of the file in `dir` to inspect. NULL selects every complete snapshot, or only the
+     * newest if `records` is set. */
     const char *name;
     bool records; /* whether to print every record in addition to the table summaries */
 };
 
-/* Verifies every byte of the selected snapshots. For each one, prints its metadata, its servers, a
- * line per table and the result to `out`. A damaged snapshot does not stop the inspection of the
- * others, and the first error is returned at the end. Fails like snapshot_verify, or with
+/* Verifies every byte of the selected snapshots. For each snapshot, prints to `out` its metadata,
+ * its servers, one line per table, and the result. A damaged snapshot does not stop the inspection
+ * of the others. The first error is returned at the end. Fails like snapshot_verify, or with
  * SNAPSHOT_ENOTFOUND if there is no snapshot. */
 int snapshot_inspect(const struct snapshot_inspect_options *options, FILE *out, struct errmsg *err);
 

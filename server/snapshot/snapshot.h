@@ -86,18 +86,18 @@ int snapshot_list(struct snapshot_dir *dir, struct snapshot_meta *out, size_t ou
 /* Stores the newest snapshot that snapshot_list would report in `*out`. Fails with
  * SNAPSHOT_ENOTFOUND if there is none. */
 int snapshot_latest(struct snapshot_dir *dir, struct snapshot_meta *out, struct errmsg *err);
-/* Removes all valid snapshots except the newest `keep` (at least 1), and any unfinished file that a
- * crashed writer left. Damaged snapshots are not removed. It must not be called while a snapshot is
- * being written. Stops at the first I/O error. */
+/* Removes old snapshots, keeping the newest `keep` valid ones (at least 1). Also removes any
+ * unfinished file that a crashed writer left. Damaged snapshots are not removed. This function must
+ * not be called while a snapshot is being written. Stops at the first I/O error. */
 int snapshot_prune(struct snapshot_dir *dir, size_t keep, struct errmsg *err);
 
 /* --- Writing --- */
 
 struct snapshot_writer;
-/* Starts a snapshot of the store's current state. It only opens a read transaction, so it may run
- * on the event loop. `configuration` is copied and must be the newest one at or before the applied
- * index. The store must outlive the writer. The caller frees `*out` with snapshot_writer_free.
- * Fails with SNAPSHOT_EINVAL if no log entry has been applied yet. */
+/* Starts a snapshot of the store's current state. The function only opens a read transaction, so it
+ * may run on the event loop. `configuration` is copied, and must be the Raft configuration in
+ * effect at the store's applied index. The store must outlive the writer. The caller frees `*out`
+ * with snapshot_writer_free. Fails with SNAPSHOT_EINVAL if no log entry has been applied yet. */
 int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
                           const struct raft_configuration *configuration,
                           struct snapshot_writer **out, struct errmsg *err);
@@ -155,12 +155,10 @@ void snapshot_file_close(struct snapshot_file *file);
 
 struct snapshot_receive;
 /* Starts to receive the snapshot that the untrusted `offer` describes. If part of the same snapshot
- * was received earlier, even before a restart, the transfer resumes there. Partial files of other
- * snapshots are removed. The offer's configuration is ignored, because the file contains its own.
- * The caller frees `*out` with snapshot_receive_free.
- *
- * Fails with SNAPSHOT_EINVAL if the offer exceeds a limit, or with SNAPSHOT_EFULL if the disk
- * cannot hold the whole file. */
+ * was received earlier, even before a restart, the transfer resumes where it stopped. Partial files
+ * of other snapshots are removed. offer->configuration is ignored, because the file contains the
+ * configuration. The caller frees `*out` with snapshot_receive_free. Fails with SNAPSHOT_EINVAL if
+ * the offer exceeds a limit, or with SNAPSHOT_EFULL if the disk cannot hold the whole file. */
 int snapshot_receive_begin(struct snapshot_dir *dir, const struct snapshot_meta *offer,
                            struct snapshot_receive **out, struct errmsg *err);
 /* Returns the file offset at which the next chunk must start. */
@@ -173,10 +171,10 @@ bool snapshot_receive_complete(const struct snapshot_receive *receive);
  * SNAPSHOT_EIO. */
 int snapshot_receive_chunk(struct snapshot_receive *receive, uint64_t offset, struct slice bytes,
                            struct errmsg *err);
-/* Verifies the received file against its own checksums and the offer, makes it durable under its
- * final name and fills `*meta`. If verification fails with SNAPSHOT_ECORRUPT, the file is removed
- * and the transfer must start over. The caller must still call snapshot_receive_free, whatever the
- * result. Worker thread only. */
+/* Verifies the received file against its own checksums and against the `offer` given to
+ * snapshot_receive_begin. Then makes the file durable under its final name and fills `*meta`. If
+ * verification fails with SNAPSHOT_ECORRUPT, the file is removed and the transfer must start over.
+ * The caller must call snapshot_receive_free in any case. Worker thread only. */
 int snapshot_receive_finish(struct snapshot_receive *receive, struct snapshot_meta *meta,
                             struct errmsg *err);
 /* Frees `receive`. A partial file stays on disk so that a later transfer can resume. Accepts

@@ -25,8 +25,8 @@ int snapshot_error_errno(struct errmsg *err, int error, const struct snapshot_di
 
 /* --- Opening and closing --- */
 
-/* Creates the directory if it is missing. The parent is then synced, because files in the new
- * directory are durable only if the directory itself is. */
+/* Creates the directory if it is missing, and then syncs the parent directory. Without that sync, a
+ * crash could lose the new directory and all files in it. */
 static int snapshot_dir_make(struct snapshot_dir *dir, struct errmsg *err)
 {
     char *parent;

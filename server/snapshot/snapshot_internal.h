@@ -30,7 +30,7 @@ enum {
 };
 
 /* A table in the snapshot file. snapshot_tables lists the tables in file order. `number` is part of
- * the file format and must never change, even if enum store_table does. */
+ * the file format and must never change, even if enum store_table is renumbered. */
 struct snapshot_table {
     uint16_t number;
     enum store_table table;

@@ -1,5 +1,6 @@
-/* Reads, verifies and loads snapshot files. All validation of their content happens here. Damage
- * from a disk or another server results in an error that names the file and the offset. */
+/* Reads, verifies and loads snapshot files. All validation of their content happens here. A file
+ * may have been damaged on disk or by the server that sent it. The error then names the file and
+ * the offset. */
 
 #include <errno.h>
 #include <inttypes.h>
@@ -381,9 +382,9 @@ static int snapshot_load_error(const struct snapshot_reader *reader, int store_r
                       reader->name, store_strerror(store_rc));
 }
 
-/* Rejects a load that cannot fit on the disk. Such an attempt would grow the store's file until the
- * disk is full, and the file never shrinks, so the Raft log would have no space left. The store
- * needs at least the snapshot's size, plus a margin for partly filled pages. */
+/* Refuses to load a snapshot that cannot fit on the disk. The attempt would grow the store's file
+ * until the disk is full. That file never shrinks, so the Raft log would have no space left. The
+ * store needs at least the snapshot's size, plus a margin for partly filled pages. */
 static int snapshot_load_check_room(const struct snapshot_reader *reader, struct store *store)
 {
     const uint64_t needed_bytes =

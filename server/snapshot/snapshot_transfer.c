@@ -133,7 +133,8 @@ static int snapshot_receive_open(struct snapshot_receive *receive, struct errmsg
             return snapshot_error_errno(err, receive->fd, dir, receive->name, "truncate");
         }
     }
-    /* Preallocation must not change the file size, which records how much has been received. */
+    /* Preallocation must not change the file size, because the size shows how much has been
+     * received. */
     error = ops->reserve(ops->context, receive->fd, receive->offer.bytes);
     return error == 0
                ? SNAPSHOT_OK
@@ -182,7 +183,8 @@ void snapshot_receive_free(struct snapshot_receive *receive)
         return;
     }
     if (receive->fd >= 0) {
-        /* A finished file has been synced, and a partial file is verified when it is finished. */
+        /* Errors from close do not matter. A complete file has already been synced, and a partial
+         * file will be verified once it is complete. */
         receive->dir->ops->close(receive->dir->ops->context, receive->fd);
     }
     free(receive);
@@ -222,7 +224,8 @@ int snapshot_receive_chunk(struct snapshot_receive *receive, uint64_t offset, st
     return SNAPSHOT_OK;
 }
 
-/* Verifies the whole received file and compares it with the offer. */
+/* Verifies the whole received file, and checks that it is the snapshot that the sender
+ * announced. */
 static int snapshot_receive_check(struct snapshot_receive *receive, struct snapshot_meta *meta,
                                   struct errmsg *err)
 {
@@ -274,7 +277,7 @@ int snapshot_receive_finish(struct snapshot_receive *receive, struct snapshot_me
     }
     int rc = snapshot_receive_check(receive, &found, err);
     if (rc == SNAPSHOT_ECORRUPT || rc == SNAPSHOT_EFORMAT) {
-        /* If this fails, a later offer removes the file. */
+        /* If this fails, the transfer of a later snapshot removes the file. */
         (void)snapshot_dir_remove(dir, receive->name, &ignored);
     }
     if (rc == SNAPSHOT_OK) {

@@ -61,8 +61,8 @@ int snapshot_writer_begin(struct snapshot_dir *dir, struct store *store,
         return errmsg_set(err, SNAPSHOT_EINVAL,
                           "cannot take a snapshot: no log entry has been applied yet");
     }
-    /* A newer configuration would tell a server that loads this snapshot about membership changes
-     * that come later in the log. */
+    /* The configuration must not be newer than the snapshot. Otherwise a server that loads the
+     * snapshot would see membership changes before it has their log entries. */
     assert(configuration->index <= writer->meta.index);
     *out = writer;
     return SNAPSHOT_OK;
@@ -255,7 +255,7 @@ int snapshot_writer_run(struct snapshot_writer *writer, struct snapshot_task *ta
     }
     *meta = writer->meta;
     rc = snapshot_prune(dir, SNAPSHOT_KEPT, &ignored);
-    /* Old snapshots only waste space, so the new snapshot still counts as written. */
+    /* A failure to remove old snapshots only wastes space, so the write still succeeds. */
     if (rc != SNAPSHOT_OK) {
         log_write(LOG_WARN, "agent.server.snapshot", "cannot remove old snapshots: %s",
                   ignored.text);

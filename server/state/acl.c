@@ -74,8 +74,8 @@ struct acl_key {
     char bytes[1 + ACL_NAME_BYTES_MAX + 1];
 };
 
-/* Builds a key from a letter and `text` in lower case. An overlong text is truncated, but the key
- * is still too long to match any record. */
+/* Builds a key from a letter and `text` in lower case. A text that does not fit is truncated. The
+ * truncated key is still longer than any stored key, so it matches no record. */
 static struct slice key_of(struct acl_key *key, unsigned letter, struct slice text)
 {
     size_t size = 1;
@@ -97,7 +97,7 @@ static struct slice key_of_name(struct acl_key *key, enum acl_kind kind, struct 
     const bool hashed = SHA256((const unsigned char *)name.data, name.size,
                                (unsigned char *)key->bytes + 1) != NULL;
 
-    assert(hashed); /* A different key would make this server's state diverge. */
+    assert(hashed); /* Continuing with a wrong key would make this server's state diverge. */
     return slice_from(key->bytes, 1 + SHA256_DIGEST_LENGTH);
 }
 
@@ -255,8 +255,8 @@ int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacent
     struct slice id, name;
     int rc = acl_find(txn, ACL_TOKEN, secret, &token);
 
-    /* The anonymous token resolves even before the leader has created it, so that the default
-     * policy applies. */
+    /* Accept the anonymous token even before the leader has created it, so that the default policy
+     * applies. */
     if (rc != STORE_OK && (rc != STORE_ENOTFOUND || !slice_equal(secret, token.name))) {
         return rc;
     }
@@ -283,8 +283,9 @@ int acl_resolve(struct store_txn *txn, struct slice secret, const char *datacent
 
 /* --- writing --- */
 
-/* Resolves links by name to links by ID, and removes duplicates. Afterwards `*links` borrows from
- * `out`. A dangling link is an error, unless `err` is NULL, in which case it is dropped. */
+/* Looks up the ID of each linked policy or role that is given by name, and removes duplicate links.
+ * Afterwards `*links` borrows from `out`. A link to a missing record is an error. If `err` is NULL,
+ * such a link is dropped instead. */
 static int links_settle(struct store_txn *txn, enum acl_kind kind, struct strings *links,
                         struct buffer *out, struct errmsg *err)
 {
@@ -396,8 +397,8 @@ static int apply_create(struct store_txn *txn, uint64_t index, const struct acl_
     return record_put(txn, index, *record, NULL, err);
 }
 
-/* Rejects an update that changes a token's secret, local flag or expiry time, and carries over the
- * secret and the timestamps. */
+/* Rejects an update that changes a token's secret, local flag or expiry time. Otherwise copies the
+ * secret and the timestamps from `before` to `token`. */
 static int update_token(struct acl_record *token, const struct acl_record *before,
                         struct errmsg *err)
 {
@@ -514,7 +515,8 @@ static int apply_initialize(struct store_txn *txn, uint64_t index, struct acl_re
     rc = bytes.failed ? STORE_ENOMEM : record_put(txn, index, token, NULL, err);
     if (rc == STORE_OK) {
         buffer_clear(&bytes);
-        buffer_put_u64(&bytes, index); /* Cannot fail, as the buffer held the larger link. */
+        /* Cannot fail, because the buffer has already held more bytes than this. */
+        buffer_put_u64(&bytes, index);
         rc = store_put(txn, STORE_ACL, ACL_BOOTSTRAP_KEY, buffer_slice(&bytes));
     }
     buffer_deinit(&bytes);

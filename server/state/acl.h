@@ -17,7 +17,8 @@ enum {
     ACL_NAME_BYTES_MAX = 128, /* Maximum length of a policy or role name. */
     /* Maximum length of a token's secret. A longer secret is treated as unknown. */
     ACL_SECRET_BYTES_MAX = 255,
-    /* Maximum number of policies, and of roles, linked to one token or role. */
+    /* Maximum number of policies that one token or role can link to. The same limit applies to a
+     * token's roles. */
     ACL_LINKS_MAX = 256,
     /* Maximum total size of one token's encoded rules. A token with more is rejected. */
     ACL_RIGHTS_BYTES_MAX = 8 * 1024 * 1024,
@@ -36,8 +37,8 @@ struct acl_record {
     struct slice rules;         /* A policy's rules as the user wrote them. */
     struct slice compiled;      /* The same rules, encoded by rights_put_rule. */
     struct strings datacenters; /* The datacenters in which a policy applies; empty means all. */
-    /* Links, as pairs of ID and name. The name is used only in a command, and only if the ID is
-     * empty. */
+    /* The linked policies and roles, as pairs of ID and name. The name is used only in a command,
+     * and only if the ID is empty. */
     struct strings policies;
     struct strings roles;
     /* Service identities, as pairs of a name and a packed list of datacenters. */
@@ -52,7 +53,7 @@ struct acl_record {
 
 /* Appends the encoded record to `out`. Sets out->failed if memory runs out. */
 void acl_encode(struct buffer *out, const struct acl_record *record);
-/* Decodes a record. `out` borrows from `bytes`. Returns false if they are malformed. */
+/* Decodes a record. `out` borrows from `bytes`. Returns false if the record is malformed. */
 bool acl_decode(struct slice bytes, struct acl_record *out);
 /* Returns the static string "policy", "role" or "token". */
 const char *acl_kind_name(enum acl_kind kind);
@@ -61,9 +62,9 @@ const char *acl_kind_name(enum acl_kind kind);
 
 /* Looks up a record by ID. `out` borrows from `txn`. Returns STORE_ENOTFOUND if there is none. */
 int acl_get(struct store_txn *txn, enum acl_kind kind, struct slice id, struct acl_record *out);
-/* Like acl_get, but looks up a policy or role by name, ignoring case, or a token by its secret.
- * Tokens are indexed by the SHA-256 of the secret, so the lookup time reveals nothing about other
- * secrets. */
+/* Like acl_get, but looks up a policy or role by its name (ignoring case), or a token by its
+ * secret. Tokens are indexed by the SHA-256 of the secret, so the duration of a lookup reveals
+ * nothing about other secrets. */
 int acl_find(struct store_txn *txn, enum acl_kind kind, struct slice name, struct acl_record *out);
 /* Calls `visit` for each record of a kind, in ID order. The record is borrowed for the call.
  * Returns 0 or a store error. */
@@ -103,8 +104,8 @@ enum acl_verb {
 
 enum { ACL_EINVAL = -711, ACL_EBOOTSTRAPPED = -712 };
 
-/* Checks whether ACL_BOOTSTRAP would succeed with this reset index, without changing anything.
- * Returns the same codes as acl_apply. */
+/* Checks whether ACL_BOOTSTRAP would succeed, without changing anything. `reset_index` is the index
+ * that the operator supplied in order to bootstrap again. Returns the same codes as acl_apply. */
 int acl_check_bootstrap(struct store_txn *txn, uint64_t reset_index, struct errmsg *err);
 /* Applies an ACL command at Raft index `index`. Returns 0 or a store error. If the command is
  * rejected, nothing changes and the result is ACL_EINVAL or ACL_EBOOTSTRAPPED, with Consul's
@@ -146,18 +147,18 @@ struct acl_settings {
     char tokens[ACL_USES][ACL_SECRET_BYTES_MAX + 1];
 };
 
-/* Returns the secret configured for `use`, falling back to the default token and then to the
- * anonymous token. The result is valid as long as `settings`. */
+/* Returns the secret configured for `use`. If there is none, returns the secret of the default
+ * token or else of the anonymous token. The result borrows from `settings`. */
 struct slice acl_secret_for(const struct acl_settings *settings, enum acl_use use);
 /* Returns true if `secret` is short enough and has no control characters, so that it can be sent in
  * an HTTP header. */
 bool acl_secret_valid(struct slice secret);
 
-/* Returns the static name of `use` in /v1/agent/token/ and acl-tokens.json, or NULL if that token
- * cannot be set there. */
+/* Returns the name that /v1/agent/token/ and acl-tokens.json have for the token `use`. The string
+ * is static. Returns NULL if the token cannot be set through the API. */
 const char *acl_use_name(enum acl_use use);
-/* Returns the use with the given name, also accepting the names from before Consul 1.4. Returns
- * ACL_USES for an unknown name. */
+/* Returns the enum acl_use value with the given name. The names from before Consul 1.4 are also
+ * accepted. Returns ACL_USES for an unknown name. */
 enum acl_use acl_use_from(struct slice name);
 
 #endif

@@ -1,6 +1,6 @@
-/* Decides which permissions a catalog write or a transaction needs. The catalog compares names
- * without regard to case but ACL rules do not, so a write also needs permission for the stored
- * spelling of a name. */
+/* Decides which permissions a catalog write or a transaction needs. The catalog ignores the case of
+ * names, but ACL rules are case-sensitive. A write therefore needs permission for both the given
+ * and the stored spelling of a name. */
 
 #include "server/state/authorize.h"
 
@@ -21,8 +21,8 @@ static bool may_write_node(const struct caller *caller, struct store_txn *txn, s
             caller_may(caller, RESOURCE_NODE, stored.name, ACCESS_WRITE));
 }
 
-/* Registering a node with another node's ID replaces that node, so the caller needs write access to
- * both. */
+/* Registering a node with another node's ID replaces that other node, so the caller needs write
+ * access to both nodes. */
 static bool may_set_node(const struct caller *caller, struct store_txn *txn,
                          const struct catalog_node *node)
 {
@@ -46,8 +46,8 @@ static bool may_set_service(const struct caller *caller, struct store_txn *txn, 
            (service->name.size == 0 || may_write_service(caller, service->name));
 }
 
-/* Authorizes writing a check. `along` is the service that is registered together with it, or
- * NULL. */
+/* Checks that the caller may write `check`. `along` is the service that is registered together with
+ * the check, or NULL. */
 static int authorize_check(const struct caller *caller, struct store_txn *txn, struct slice node,
                            const struct catalog_check *check, const struct catalog_service *along,
                            struct errmsg *err)

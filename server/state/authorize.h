@@ -2,8 +2,8 @@
 #define SERVER_STATE_AUTHORIZE_H
 
 /* ACL checks for catalog writes and transactions. These functions work out which permissions a
- * write needs, and caller_may decides on each. The rules are those of Consul 1.8, as recorded in
- * tests/conformance/NOTES-security.md. */
+ * write needs, and caller_may checks each of those permissions. The rules are those of Consul 1.8,
+ * as recorded in tests/conformance/NOTES-security.md. */
 
 #include "kv/acl/caller.h"
 #include "server/state/catalog_write.h"
@@ -13,9 +13,9 @@ enum caller_error {
     CALLER_EDENIED = -701,  /* Permission denied (HTTP 403). */
     CALLER_EMISSING = -702, /* The record that determines the required permission does not exist. */
 };
-/* Checks that the caller may write the records in a registration, and also the records in `txn`
- * that they would replace. Returns 0, CALLER_EDENIED, or CALLER_EMISSING with Consul's message in
- * `err`. */
+/* Checks that the caller may write the records in a registration, and also the stored records that
+ * the registration would replace. Returns 0, CALLER_EDENIED, or CALLER_EMISSING with Consul's
+ * message in `err`. */
 int caller_authorize_register(const struct caller *caller, struct store_txn *txn,
                               const struct catalog_registration *registration, struct errmsg *err);
 /* Checks that the caller may remove the service, check or node; the arguments are those of

@@ -2,9 +2,9 @@
 #define SERVER_STATE_AUTOPILOT_H
 
 /* The autopilot configuration, stored in the replicated state. It controls when a new server
- * becomes a voter and when a dead one is removed. The first leader initializes it from its own
- * configuration, and operators can change it afterwards. The code that acts on it is in
- * server/replica. */
+ * becomes a voter and when a dead server is removed. The first leader sets the initial values from
+ * its own agent configuration, and operators can change them afterwards. The code that acts on
+ * these settings is in server/replica. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -49,8 +49,8 @@ enum autopilot_set_mode {
     AUTOPILOT_SET_CAS,     /* Only if a configuration exists and its modify index equals `cas`. */
     AUTOPILOT_SET_INITIAL, /* Only if no configuration exists yet. */
 };
-/* Stores the configuration at Raft index `index` if the condition of `mode` holds, and reports in
- * `*done` whether it did. Returns 0 or a store error. */
+/* Stores the configuration at Raft index `index` if the condition of `mode` holds. Sets `*done` to
+ * whether the configuration was stored. Returns 0 or a store error. */
 int autopilot_set(struct store_txn *txn, uint64_t index, enum autopilot_set_mode mode, uint64_t cas,
                   const struct autopilot_config *config, bool *done);
 

@@ -29,18 +29,19 @@ struct catalog_change {
 
 void catalog_change_init(struct catalog_change *change, struct store_txn *txn, uint64_t index,
                          struct session_stamp stamp, struct buffer *ended);
-/* Completes a write that changed records of `node`. Invalidates the sessions that depend on lost
- * checks, updates the indexes and records the changes for blocking queries. */
+/* Completes a write that changed records of `node`. Invalidates the sessions that depend on checks
+ * that became critical or were removed. Also updates the indexes and records the changes for
+ * blocking queries. */
 int catalog_change_finish(struct catalog_change *change, struct slice node);
 /* Records a change for the blocking queries on a second node that this write affects. */
 void catalog_change_note_node(struct catalog_change *change, struct slice node);
 void catalog_change_deinit(struct catalog_change *change);
 
-/* Handles an instance that was added, changed or removed. Advances the index of the service name
- * or, if no instance is left, records that the name has disappeared. */
+/* Handles an instance that was added, changed or removed. Advances the index of the service name.
+ * If no instance is left, records instead that the name has disappeared. */
 int catalog_change_touch_service(struct catalog_change *change, struct slice service);
 /* Advances the indexes affected by adding, changing or removing a check. `check` may borrow from
- * the store, because it is not accessed after the first write. */
+ * the store, because the function does not read `check` after its first write. */
 int catalog_change_touch_check(struct catalog_change *change, struct slice node,
                                const struct catalog_check *check);
 /* Queues a check whose dependent sessions must be invalidated. catalog_change_finish handles all
@@ -61,12 +62,13 @@ int catalog_write_node(struct catalog_change *change, const struct catalog_node 
  * empty). */
 int catalog_strip_node(struct catalog_change *change, struct slice node, struct slice kept);
 
-/* Handles a node whose member has left permanently. Removes its services and checks, which no agent
- * updates any more, and invalidates its sessions.
+/* Retires a node whose member has left permanently. Removes the node's services and checks, because
+ * no agent updates them any more. Invalidates the node's sessions, except those that depend only on
+ * their TTL.
  *
- * Sessions that depend only on their TTL survive. If there are any, the node stays, with no ID and
- * a critical serfHealth check, until a later CATALOG_MEMBER_GONE finds that they have ended. Call
- * this before making any other change in `change`. */
+ * If such sessions exist, the node stays, with no ID and a critical serfHealth check. A later
+ * CATALOG_MEMBER_GONE removes it once the sessions have ended. Call this function before making any
+ * other change in `change`. */
 int catalog_retire_node(struct catalog_change *change, struct slice node);
 
 /* The following functions remove a record, and succeed if it does not exist. `node` and the IDs

@@ -7,11 +7,12 @@
 
 #define MEMBER_CHECK SLICE_LITERAL(CATALOG_SERF_CHECK_ID)
 #define MEMBER_CHECK_NAME SLICE_LITERAL("Serf Health Status")
-/* The serfHealth output that marks a retired node. No agent writes this text. */
+/* The serfHealth output that marks a retired node, that is, a node whose member has left but which
+ * stays for its sessions. No agent writes this text. */
 #define MEMBER_RETIRED_OUTPUT SLICE_LITERAL("Agent left, the node stays for its sessions")
 
-/* Reports whether the node has any sessions or, if `check` is not empty, any that depend on that
- * check. */
+/* Sets `*has` to whether the node has any sessions. If `check` is not empty, only sessions that
+ * depend on that check count. */
 static int member_has_sessions(struct store_txn *txn, struct slice node, struct slice check,
                                bool *has)
 {
@@ -30,7 +31,7 @@ static int member_has_sessions(struct store_txn *txn, struct slice node, struct 
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-/* Clears the node's ID and marks the node as retired. */
+/* Clears the node's ID, and marks the node as being kept only for its sessions. */
 static int member_mark_retired(struct catalog_change *change, struct slice name)
 {
     struct catalog_check check = {
@@ -87,7 +88,8 @@ bool catalog_node_is_retired(struct store_txn *txn, const struct catalog_node *n
            slice_equal(check.output, MEMBER_RETIRED_OUTPUT);
 }
 
-/* Which node has the member's name: none, the member's own, or one with another ID. */
+/* Describes the catalog node that has the member's name. There is either no such node, the member's
+ * own node, or a node with another ID. */
 enum member_place { MEMBER_PLACE_FREE, MEMBER_PLACE_OWN, MEMBER_PLACE_TAKEN };
 
 static int member_place(struct store_txn *txn, const struct catalog_node *member,
@@ -166,7 +168,7 @@ static bool member_check_is_written(struct store_txn *txn,
            slice_equal(stored.status, told.status);
 }
 
-/* Returns true if the node is already retired and still has sessions. */
+/* Returns true if the node is already being kept only for its sessions, and still has sessions. */
 static bool member_is_bare(struct store_txn *txn, struct slice name)
 {
     struct catalog_node node;
@@ -198,7 +200,8 @@ bool catalog_member_is_settled(struct store_txn *txn, enum catalog_member_status
                  service.port == registration->service.port));
     case CATALOG_MEMBER_SILENT:
         return member_check_is_written(txn, registration);
-    /* After SILENT, the check is already critical but its sessions remain. */
+    /* Also look for sessions. After CATALOG_MEMBER_SILENT, the check is already critical, but the
+     * sessions that depend on it still exist. */
     case CATALOG_MEMBER_FAILED:
         return member_check_is_written(txn, registration) &&
                member_has_sessions(txn, registration->node.name, MEMBER_CHECK, &has_sessions) ==

@@ -10,7 +10,7 @@
 
 #define STATUS_DEFAULT SLICE_LITERAL("critical")
 
-/* Arguments for "%.*s", which needs an int length and a non-NULL pointer. */
+/* Helpers for printing a slice with "%.*s", which needs an int length and a non-NULL pointer. */
 static int text_size(struct slice text)
 {
     return text.size > ERRMSG_BYTES_MAX ? ERRMSG_BYTES_MAX : (int)text.size;
@@ -21,13 +21,13 @@ static const char *text_data(struct slice text)
     return text.size == 0 ? "" : text.data;
 }
 
-/* A registration with its defaults filled in, and the facts that validation found out about it. */
+/* A registration with its defaults filled in, together with the results of validating it. */
 struct registration_plan {
     struct store_txn *txn;
     const struct catalog_registration *registration;
     struct catalog_service service; /* Set if registration->has_service. */
     bool node_exists;               /* A node with this name exists. */
-    bool renamed; /* The ID is stored under another name; that node will be retired. */
+    bool renamed; /* The ID is stored under another name; see catalog_retire_node. */
     struct catalog_name old_name;  /* The node's previous name, if renamed. */
     uint64_t renamed_create_index; /* The CreateIndex inherited from the old node. */
     bool taken_over; /* Another member had this name; its services and checks will be removed. */
@@ -72,7 +72,7 @@ static int check_name(const char *what, struct slice name, struct errmsg *err)
     return 0;
 }
 
-/* Performs the checks that Consul makes before it reads its state. */
+/* Performs the validation that Consul does before it reads its state. */
 static int check_request(struct registration_plan *plan)
 {
     const struct catalog_node *node = &plan->registration->node;
@@ -116,8 +116,9 @@ static int node_alive(struct store_txn *txn, struct slice node, bool *alive)
     return rc == STORE_ENOTFOUND ? 0 : rc;
 }
 
-/* Checks whether the registration may take its name from `holder`, a node with another ID or none.
- * A node without an ID may be given one, and a dead node may be replaced. */
+/* Checks whether the registration may use the name that the stored node `holder` already has. It
+ * may if the IDs are equal, or if `holder` is dead. It also may if `holder` has no ID and the
+ * registration is not a rename. */
 static int check_name_free(struct registration_plan *plan, const struct catalog_node *holder)
 {
     const struct catalog_node *node = &plan->registration->node;
@@ -258,8 +259,8 @@ static void check_complete(const struct registration_plan *plan, struct catalog_
     }
 }
 
-/* Returns 0 if the service exists or is part of this registration, and otherwise STORE_ENOTFOUND or
- * another store error. */
+/* Returns 0 if the service exists or is part of this registration. Returns STORE_ENOTFOUND if it is
+ * unknown, or another store error. */
 static int check_service_known(const struct registration_plan *plan, struct slice service_id)
 {
     struct catalog_service service;
@@ -490,8 +491,8 @@ static int write_service(struct catalog_change *change, const struct registratio
     return write_service_name(change, &service, catalog_name_slice(&old_name));
 }
 
-/* Copies the service's name and tags into the check. Like Consul, this happens only when the check
- * is written, so registering the service again does not update its checks. */
+/* Copies the service's name and tags into the check. As in Consul, they are copied only when the
+ * check is written, so registering the service again does not update its checks. */
 static int write_check_inherit(struct catalog_change *change, struct slice node,
                                struct catalog_check *check)
 {
@@ -509,8 +510,9 @@ static int write_check_inherit(struct catalog_change *change, struct slice node,
     return 0;
 }
 
-/* Encodes the check into change->record, and sets *same if it equals the stored record. This copies
- * everything that `check` borrows from the store. The slices in `old` remain borrowed. */
+/* Encodes the check into change->record, and sets *same if the result equals the stored record.
+ * Encoding copies all data that `check` borrows from the store. The slices in `old` still point
+ * into the store. */
 static int write_check_encode(struct catalog_change *change, struct slice key,
                               struct catalog_check *check, struct catalog_check *old, bool *exists,
                               bool *same)
@@ -615,9 +617,9 @@ static int registration_write(struct catalog_change *change, const struct regist
         node.create_index = plan->renamed_create_index;
     }
     if (rc == 0 && plan->taken_over) {
-        /* Keep serfHealth, which now belongs to the new member, and with it the sessions that
-         * depend on no other check. Their holders may still be running next to a server that was
-         * reinstalled. */
+        /* Keep the serfHealth check, which now belongs to the new member. Sessions that depend on
+         * no other check then survive. If a server was reinstalled, the clients that hold those
+         * sessions may still be running. */
         rc = catalog_strip_node(change, node.name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID));
     }
     if (rc == 0 && !(plan->node_exists && plan->registration->skip_node_update)) {

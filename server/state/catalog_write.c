@@ -40,8 +40,8 @@ static void change_note(struct catalog_change *change, enum store_topic topic, s
     store_note(change->txn, topic, catalog_key_slice(&key));
 }
 
-/* Advances the index of a service name or, if it has no instances left, records that the name has
- * disappeared. */
+/* Advances the index of a service name. If the service has no instances left, records instead that
+ * the name has disappeared. */
 static int change_move_service(struct catalog_change *change, struct slice service)
 {
     struct catalog_key key;
@@ -103,7 +103,7 @@ struct change_loss {
     struct slice reason;
 };
 
-/* Orders lost checks by ID. Equal IDs keep the order in which they were added. */
+/* Orders struct change_loss by check ID. Equal IDs keep the order in which they were added. */
 static int change_compare_losses(const void *left, const void *right)
 {
     const struct change_loss *a = left;
@@ -138,8 +138,8 @@ static void change_put_ended(struct catalog_change *change, struct slice id, con
     buffer_put_string(change->ended, slice_from(cause, (size_t)size));
 }
 
-/* Invalidates the sessions that depend on lost checks. `losses` and `ids` are scratch arrays of
- * change->lost_count elements. */
+/* Invalidates the sessions that depend on checks that became critical or were removed. `losses` and
+ * `ids` are scratch arrays of change->lost_count elements. */
 static int change_end_by_losses(struct catalog_change *change, struct slice node,
                                 struct change_loss *losses, struct slice *ids, struct buffer *ended)
 {
@@ -451,7 +451,8 @@ int catalog_strip_node(struct catalog_change *change, struct slice node, struct 
     int rc = strip_node_collect(change, node, kept, &checks, &services);
     struct reader it = reader_from(buffer_slice(&checks));
 
-    /* Remove the checks first, so that removing each service does not have to scan all of them. */
+    /* Remove the checks first. Otherwise the removal of each service would have to scan all
+     * checks. */
     while (rc == 0 && !reader_done(&it)) {
         rc = catalog_remove_check(change, node, reader_string(&it), "removed with its node");
     }
@@ -475,13 +476,13 @@ int catalog_remove_node(struct catalog_change *change, struct slice node)
     }
     const bool has_id = catalog_key_begin(&id_key, found.id);
     assert(change->lost_count == 0); /* Removing a node is always the first step of a change. */
-    /* End the sessions first, so that their cause is the removal of the node rather than of a
-     * check. */
+    /* End the sessions first, so that the recorded cause is the removal of the node and not the
+     * removal of a check. */
     rc = catalog_change_end_sessions(change, node, false);
     if (rc == 0) {
         rc = catalog_strip_node(change, node, SLICE_EMPTY);
-        /* The node's sessions have already ended, and its check IDs must not be matched against the
-         * sessions of another node later in this change. */
+        /* Forget the removed checks. The node's sessions have already ended. If this change later
+         * touches another node, the check IDs must not be matched against that node's sessions. */
         buffer_clear(&change->lost);
         change->lost_count = 0;
     }

@@ -19,23 +19,23 @@ enum catalog_error {
 
 /* Reads the next record from an `ended` buffer, and returns false at the end. The functions below
  * append one such record for each session that they invalidate, with a cause such as "check 'x'
- * critical". `it` is a reader over the buffer, and `*cause` borrows from it. */
+ * critical". `it` is a reader over the buffer. `*cause` borrows from the buffer. */
 bool catalog_ended_next(struct reader *it, struct uuid *id, struct slice *cause);
 
 /* Applies a registration, and invalidates the sessions that depend on checks that become critical.
  *
- * If the node's ID is stored under another name, the node has been renamed, and the old node is
- * retired as for CATALOG_MEMBER_GONE. The rename is rejected if the new name belongs to a live
- * node, that is, one whose serfHealth check exists and is not critical.
+ * If the node's ID is stored under another name, the node has been renamed. The old node is then
+ * treated as for CATALOG_MEMBER_GONE. The rename is rejected if the new name belongs to a live
+ * node, that is, a node whose serfHealth check exists and is not critical.
  *
  * The registration is validated first, so CATALOG_EINVAL leaves the transaction unchanged. After a
  * store error, the caller must abort the transaction. */
 int catalog_register(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                      const struct catalog_registration *registration, struct buffer *ended,
                      struct errmsg *err);
-/* Removes a service if `service_id` is given, else a check if `check_id` is given, else the node
- * with everything on it. Removing something that does not exist succeeds. Invalidated sessions are
- * appended to `ended`. Returns 0 or a store error. */
+/* Removes the service `service_id` if that is not empty. Otherwise removes the check `check_id`. If
+ * both are empty, removes the node with everything on it. Removing something that does not exist
+ * succeeds. Invalidated sessions are appended to `ended`. Returns 0 or a store error. */
 int catalog_deregister(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                        struct slice node, struct slice service_id, struct slice check_id,
                        struct buffer *ended);
@@ -43,13 +43,13 @@ int catalog_deregister(struct store_txn *txn, uint64_t index, struct session_sta
 /* --- members --- */
 
 /* The status that the leader reports for a gossip member. A member is GONE if it has left, has been
- * given up on, or has been replaced by another member. */
+ * unreachable for too long, or has been replaced by another member. */
 enum catalog_member_status {
     CATALOG_MEMBER_ALIVE = 1,
     CATALOG_MEMBER_FAILED,
     CATALOG_MEMBER_GONE,
-    /* A leader uses the next two only if session_check_grace or leave_ends_sessions is configured,
-     * because servers of older versions stop when they apply them. */
+    /* Servers of older versions exit when they apply the next two values. A leader therefore uses
+     * them only if session_check_grace or leave_ends_sessions is configured. */
     CATALOG_MEMBER_SILENT,
     CATALOG_MEMBER_REMOVED,
     CATALOG_MEMBER_STATUS_LAST = CATALOG_MEMBER_REMOVED,

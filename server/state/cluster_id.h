@@ -13,8 +13,8 @@
 /* Gets the cluster ID. Returns 0, STORE_ENOTFOUND if none has been set yet, or another store
  * error. */
 int cluster_id_get(struct store_txn *txn, struct uuid *out);
-/* Sets the cluster ID unless there already is one, and reports in `*done` whether it did. `id` must
- * not be zero. Returns 0 or a store error. */
+/* Sets the cluster ID unless there already is one. Sets `*done` to whether `id` was stored. `id`
+ * must not be zero. Returns 0 or a store error. */
 int cluster_id_set(struct store_txn *txn, const struct uuid *id, bool *done);
 
 #endif

@@ -91,7 +91,7 @@ int command_authorize(struct store_txn *txn, const struct caller *caller, struct
 /* The context in which a command is applied. */
 struct apply {
     struct store_txn *txn;
-    uint64_t index;  /* The state's index: the log index plus `offset`. */
+    uint64_t index;  /* The index stored in records: the log index plus `offset`. */
     uint64_t offset; /* See restore_index_offset. */
     size_t recorded; /* Bytes of stamp.end_records already reported to the observer. */
     struct session_stamp stamp;
@@ -99,7 +99,8 @@ struct apply {
     struct command_result *result;
 };
 
-/* Turns a module's error into a rejection. The message in result->error is sent to the client. */
+/* Marks the command as rejected after a module has returned an error. The message in result->error
+ * is sent to the client. */
 static int apply_refused(struct apply *apply)
 {
     apply->result->status = COMMAND_REFUSED;
@@ -119,7 +120,9 @@ static void observe_ended(struct apply *apply, const struct uuid *id, struct sli
         struct command_session_end end_record = {.cause = cause};
         struct slice whose;
 
-        do { /* Sessions are reported in the order in which they ended, so search forward. */
+        /* Find this session's record. The records are in the order in which the sessions ended, so
+         * searching forward is enough. */
+        do {
             whose = reader_bytes(&it, UUID_BYTES);
             end_record.name = reader_string(&it);
             end_record.node = reader_string(&it);
@@ -206,7 +209,7 @@ static int apply_session_create(struct apply *apply, const struct command *comma
     if (apply->observer == NULL || apply->observer->session_created == NULL) {
         return 0;
     }
-    /* Pass the stored session to the observer, because it includes the indexes. */
+    /* Read the session back for the observer, because the stored copy has its indexes filled in. */
     rc = session_get(apply->txn, &command->create.id, &created);
     if (rc != 0) {
         return rc == STORE_ENOTFOUND ? STORE_ECORRUPT : rc;
@@ -316,8 +319,8 @@ static void txn_answered(struct apply *apply, const struct buffer *answer)
     }
 }
 
-/* Applies a transaction. If an operation fails, the command itself is not rejected; result->ok is
- * false and the response lists the errors. */
+/* Applies a transaction. A failed operation does not make the command count as rejected. Instead,
+ * result->ok is false and the response lists the errors. */
 static int apply_txn(struct apply *apply, const struct command *command)
 {
     struct store_savepoint savepoint;
@@ -533,7 +536,7 @@ static void count_locks(struct count *count, const struct uuid *session)
     count_below(count, STORE_SESSION_KEY, slice_from((const char *)session->bytes, UUID_BYTES));
 }
 
-/* Counts a node's sessions and their locks, all of which the command might invalidate. */
+/* Counts a node's sessions and their locks, because the command might invalidate all of them. */
 static void count_node(struct count *count, struct slice node)
 {
     struct session_scan scan;
@@ -596,8 +599,8 @@ size_t command_records(struct store_txn *txn, struct slice bytes, size_t max)
     if (command_news(bytes) == COMMAND_NO_NEWS || !command_decode(bytes, &command)) {
         return 0; /* Skip plain KV writes, which are not worth decoding twice. */
     }
-    /* The cast avoids a warning about unhandled types. Those touch only the records that they
-     * name. */
+    /* The cast avoids a compiler warning about unhandled command types. Commands of those types
+     * change only the records that they name, so there is nothing to count. */
     switch ((uint8_t)command.type) {
     case COMMAND_KV:
         if (command.kv.verb == COMMAND_KV_DELETE_PREFIX) {

@@ -3,8 +3,8 @@
 
 /* The replicated state machine: the commands in the Raft log and their effect on the store. The
  * effect of a command depends only on the state, the entry's term and index, and the command's
- * bytes. Time enters through command_stamp, with which the leader writes its clock into each
- * command that it appends. */
+ * bytes. A command's only source of time is its timestamp. The leader sets the timestamp with
+ * command_stamp when it appends the command. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -56,7 +56,7 @@ enum command_type {
     COMMAND_CLUSTER_ID = 13,     /* Sets the cluster ID if there is none (state/cluster_id.h). */
     COMMAND_MEMBER = 14,         /* Sets the status of a member (catalog_member_set). */
     COMMAND_ACL = 15,            /* Writes a token, policy or role (state/acl.h). */
-    COMMAND_ATTESTED = 16,       /* Evidence for the journal; may wrap another command. */
+    COMMAND_ATTESTED = 16,       /* Adds details for the journal; may wrap another command. */
     COMMAND_PRIMARY_SWITCH = 17, /* Turns the rule of state/primary_write.h on or off. */
     COMMAND_PRIMARY_KEEP = 18,   /* Keeps a holder whose node has failed, or stops keeping it. */
 };
@@ -78,11 +78,12 @@ enum command_restore_step {
     COMMAND_RESTORE_ABORT,
 };
 
-/* Each command_encode_* function appends one complete command with a zero timestamp to `out`, and
- * copies its arguments. It sets out->failed if memory runs out. Arguments that exceed a limit
+/* Each command_encode_* function appends one complete command with a zero timestamp to `out`. The
+ * arguments are copied. out->failed is set if memory runs out. Arguments that exceed a limit
  * produce a command that command_valid rejects.
  *
- * This one encodes the command that a leader appends at the start of its term. */
+ * command_encode_leader_start encodes the command that a leader appends at the start of its
+ * term. */
 void command_encode_leader_start(struct buffer *out);
 /* Encodes a KV write. `cas` is used by the CAS verbs, and by lock for PRIMARY_LOCK_UNTRUSTED.
  * `session` is used by lock and unlock, and may otherwise be NULL. */
@@ -91,8 +92,8 @@ void command_encode_kv(struct buffer *out, enum command_kv_verb verb, struct sli
                        const struct uuid *session);
 /* Encodes the creation of a session. The caller chooses its ID, which must not be zero. */
 void command_encode_session_create(struct buffer *out, const struct session *session);
-/* Encodes the destruction of a session. Every server logs `cause`, such as "ttl expired". It is
- * truncated to COMMAND_CAUSE_BYTES_MAX. */
+/* Encodes the destruction of a session. `cause` is a text such as "ttl expired" that every server
+ * logs. The text is truncated to COMMAND_CAUSE_BYTES_MAX. */
 void command_encode_session_destroy(struct buffer *out, const struct uuid *id, struct slice cause);
 /* Encodes a call of catalog_register. */
 void command_encode_register(struct buffer *out, const struct catalog_registration *registration);
@@ -102,8 +103,8 @@ void command_encode_deregister(struct buffer *out, struct slice node, struct sli
 /* Encodes a call of catalog_member_set. */
 void command_encode_member(struct buffer *out, enum catalog_member_status status,
                            const struct catalog_registration *registration);
-/* Encodes a cleanup of expired lock-delays, of an abandoned restore, and of the tombstones up to
- * log index `tombstone_index` (0 for none). */
+/* Encodes a cleanup command. It removes expired lock-delays, the records of an abandoned restore,
+ * and the tombstones up to log index `tombstone_index` (0 for none). */
 void command_encode_reap(struct buffer *out, uint64_t tombstone_index);
 /* Encodes a call of autopilot_set. `cas` is used only with AUTOPILOT_SET_CAS. */
 void command_encode_autopilot(struct buffer *out, enum autopilot_set_mode mode, uint64_t cas,
@@ -129,17 +130,18 @@ void command_encode_restore(struct buffer *out, enum command_restore_step step,
 /* Encodes a batch of coordinates, in the format that coordinates_valid accepts. */
 void command_encode_coordinates(struct buffer *out, struct slice batch);
 
-/* Wraps an encoded command with evidence, so that its effects are recorded in the journal. If the
- * evidence has a kind other than JOURNAL_EVIDENCE, it becomes an entry itself, and `command` may be
+/* Wraps an encoded command, so that its effects are recorded in the journal. `evidence` holds the
+ * details for the journal entries, such as the time and the sender. If evidence->kind is not
+ * JOURNAL_EVIDENCE, `evidence` is also stored as an entry of its own, and `command` may be
  * empty. */
 void command_encode_attested(struct buffer *out, const struct journal_entry *evidence,
                              struct slice command);
 /* Returns the command inside a COMMAND_ATTESTED, borrowed from `command`. Returns any other input
  * unchanged. */
 struct slice command_unwrap(struct slice command);
-/* How significant a command may be for the journal. */
+/* Classifies commands by how important they are for the journal. */
 enum command_news {
-    COMMAND_NO_NEWS, /* A plain KV write, which needs no evidence. */
+    COMMAND_NO_NEWS, /* A plain KV write, which the journal ignores. */
     COMMAND_ROUTINE, /* Creates or destroys a session, or acquires or releases a lock. */
     COMMAND_NOTABLE,
 };
@@ -151,8 +153,8 @@ void command_stamp_wall(void *command, uint64_t wall_ms);
 /* Writes the leader's clock into an encoded command. Returns false if `size` is too small for a
  * command. */
 bool command_stamp(void *command, size_t size, uint64_t now_ms);
-/* Returns true if the bytes decode as a complete command. The leader rejects anything else before
- * it reaches the log. */
+/* Returns true if the bytes decode as a complete command. The leader rejects invalid commands
+ * before they reach the log. */
 bool command_valid(struct slice command);
 /* Returns the type of a valid command. */
 enum command_type command_type_of(struct slice command);
@@ -174,12 +176,12 @@ int command_authorize(struct store_txn *txn, const struct caller *caller, struct
  * Such a command must be applied outside the event loop, in its own transaction. All blocking
  * queries must be woken afterwards. */
 bool command_replaces_state(struct slice command);
-/* Estimates how long applying a command would take. Returns the number of records, up to `max`,
- * that it would process besides those that it names: keys under a prefix, locks of invalidated
- * sessions, and reaped records. A command that replaces the state counts as `max`.
+/* Estimates how long applying a command would take. Returns the number of records that the command
+ * would affect indirectly, up to `max`. Such records are the keys under a prefix, the locks of
+ * invalidated sessions, and reaped records. A command that replaces the state counts as `max`.
  *
  * This function is not part of the state machine, and only reads `txn`. It ignores decoding and
- * read errors, which command_apply reports later. */
+ * read errors, because command_apply reports them later. */
 size_t command_records(struct store_txn *txn, struct slice bytes, size_t max);
 
 /* The one error that command_apply can return besides store errors. */
@@ -227,9 +229,9 @@ struct command_observer {
  * command leaves the state unchanged, so many commands can share a transaction. After a store
  * error, the caller must abort the whole transaction and retry it later.
  *
- * Returns COMMAND_EUNKNOWN, with details in result->error, if the command is invalid. That means
- * that a leader of a newer version accepted it. Rejecting or skipping it would make this server's
- * state diverge, so the server must stop.
+ * Returns COMMAND_EUNKNOWN, with details in result->error, if the command is invalid. Such a
+ * command can only come from a leader of a newer version. Rejecting or skipping the command would
+ * make this server's state diverge, so the server must stop.
  *
  * `observer` may be NULL. Its callbacks run before the commit, so the caller must either commit the
  * transaction or reset the observer's state. */

@@ -11,7 +11,9 @@
 struct command {
     enum command_type type;
     uint64_t now_ms;
-    bool attested; /* Has evidence. `type` is then that of the wrapped command, if any. */
+    /* The command is a COMMAND_ATTESTED. If that wraps another command, `type` is the wrapped
+     * command's type. */
+    bool attested;
     struct journal_entry evidence;
     /* For COMMAND_MEMBER, which also uses `registration`. */
     enum catalog_member_status member_status;

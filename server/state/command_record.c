@@ -258,7 +258,8 @@ bool command_grows(struct slice command)
     case COMMAND_DEREGISTER:
     case COMMAND_REAP:
     case COMMAND_MEMBER:
-    case COMMAND_AUTOPILOT: /* One small record, which an operator may need to change to recover. */
+    /* One small record. An operator may need to change it to repair the cluster. */
+    case COMMAND_AUTOPILOT:
     case COMMAND_PRIMARY_SWITCH:
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_CLUSTER_ID:

@@ -2,8 +2,9 @@
 #define SERVER_STATE_COORDINATE_H
 
 /* Vivaldi network coordinates of nodes, as in Consul. The distance between two coordinates
- * estimates the round-trip time between the nodes. Agents measure and report their coordinates, the
- * replicated state stores them, and the `near` parameter sorts responses by them. */
+ * estimates the round-trip time between the nodes. Agents measure their coordinates and report them
+ * to the servers, which store them in the replicated state. The `near` parameter uses the
+ * coordinates to sort responses by distance. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -35,7 +36,7 @@ double coordinate_distance(const struct coordinate *a, const struct coordinate *
 
 /* Appends the encoded coordinate to `out`. Sets out->failed if memory runs out. */
 void coordinate_encode(struct buffer *out, const struct coordinate *coordinate);
-/* Decodes a coordinate. `out` borrows from `bytes`. Returns false if they are malformed or a
+/* Decodes a coordinate. `out` borrows from `bytes`. Returns false if the record is malformed or a
  * component is not finite. */
 bool coordinate_decode(struct slice bytes, struct coordinate *out);
 

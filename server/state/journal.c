@@ -151,9 +151,9 @@ static uint64_t record_id(uint64_t after, uint64_t time_ms)
     return id > after ? id : after + (after < UINT64_MAX);
 }
 
-/* Estimates the space that a record takes, allowing for half-empty LMDB pages and for large records
- * that get their own page. The actual page count cannot be used, because it differs between
- * servers. */
+/* Estimates the space that a record takes. The estimate allows for half-empty LMDB pages, and for
+ * large records that get their own page. The actual page count cannot be used, because it differs
+ * between servers. */
 static uint64_t record_weight(size_t bytes)
 {
     return (bytes + JOURNAL_RECORD_BYTES) * (bytes <= JOURNAL_SMALL_BYTES ? 2 : 4);
@@ -202,9 +202,9 @@ int journal_get(struct store_txn *txn, uint64_t id, struct journal_entry *out)
     return rc != STORE_OK || journal_record_decode(key, value, out) ? rc : STORE_ECORRUPT;
 }
 
-/* Returns true if the caller may read `name`. A truncated name might have matched a longer deny
- * rule, so it is shown only to callers who may save a snapshot and can therefore read
- * everything. */
+/* Returns true if the caller may read `name`. If the name was truncated, the full name might match
+ * a deny rule that the truncated name does not. A truncated name is therefore shown only to callers
+ * who may save a snapshot, since those callers can read everything anyway. */
 static bool redact_may(const struct caller *caller, enum caller_resource resource,
                        struct slice name)
 {
@@ -243,8 +243,8 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry)
 
 /* --- writing --- */
 
-/* Drops the oldest entries while the journal is too large, or while they have expired at
- * `now_ms`. */
+/* Drops the oldest entries until the journal is within its size limit. Also drops the oldest
+ * entries if they have expired at `now_ms`. */
 static int journal_trim(struct store_txn *txn, uint64_t now_ms, uint64_t *weight)
 {
     int rc = STORE_OK;

@@ -5,9 +5,9 @@
  * (docs/reference/journal.md). It is a table in the replicated state, so all functions here are
  * deterministic.
  *
- * Only commands that carry evidence (command_encode_attested) write to the journal. The evidence
- * supplies facts that the state machine cannot know: the time, the sender, and a session's last
- * renewal. */
+ * The state machine cannot know the time of a command, its sender, or a session's last renewal. The
+ * proposing server attaches these facts to the command as "evidence" (command_encode_attested).
+ * Only commands with evidence write to the journal. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -29,7 +29,7 @@ enum {
 /* Commands and stored records contain the numbers of the next three enums, so add new values at the
  * end. */
 enum journal_kind {
-    JOURNAL_EVIDENCE, /* Evidence that is not an entry itself. */
+    JOURNAL_EVIDENCE, /* Only describes a command; never stored as an entry. */
     JOURNAL_SESSION_CREATED,
     JOURNAL_SESSION_ENDED,
     JOURNAL_LOCK_ACQUIRED,
@@ -87,7 +87,8 @@ enum journal_field {
     JOURNAL_CHECK,
     JOURNAL_STATUS,
     JOURNAL_DETAIL,
-    /* The remaining fields are copied from the command's evidence. */
+    /* The remaining fields are copied from the details that were attached to the command
+     * (command_encode_attested). */
     JOURNAL_ADDRESS,
     JOURNAL_AGENT,
     JOURNAL_SERVER,
@@ -120,7 +121,7 @@ struct slice journal_cut(struct slice text);
  * runs out. */
 void journal_encode(struct buffer *out, const struct journal_entry *entry);
 /* Decodes the output of journal_encode, and sets the ID to 0. `out` borrows from `bytes`. Returns
- * false if they are malformed. */
+ * false if the entry is malformed. */
 bool journal_decode(struct slice bytes, struct journal_entry *out);
 
 /* Returns true if entries of this kind concern the whole cluster rather than a node or session. */
@@ -131,8 +132,8 @@ static inline bool journal_is_of_cluster(enum journal_kind kind)
 
 /* --- reading --- */
 
-/* Returns the time before which entries have expired. Readers skip such entries, and they are
- * deleted as new ones are added. */
+/* Returns the cutoff time: entries older than this have expired. Readers skip expired entries.
+ * Expired entries are deleted when new entries are added. */
 static inline uint64_t journal_horizon_ms(uint64_t now_ms)
 {
     const uint64_t age_ms = UINT64_C(24) * 3600 * 1000 * JOURNAL_DAYS_MAX;
@@ -170,23 +171,24 @@ bool journal_redact(const struct caller *caller, struct journal_entry *entry);
 /* Collects the journal entries of one command. */
 struct journal_recorder {
     struct journal_hook journal_hook;
-    /* Must include index and time_ms. If it has a kind, it also becomes the first entry. */
+    /* The details that were attached to the command. `index` and `time_ms` must be set. Unless its
+     * kind is JOURNAL_EVIDENCE, this is also stored as the first entry. */
     struct journal_entry evidence;
     bool compared; /* The command is a delete with ?cas. */
     /* The remaining fields are private. */
     struct buffer entries;
     size_t count;
     struct uuid ending; /* The session that is being invalidated. */
-    struct slice check; /* The check that invalidates it, if any. */
+    struct slice check; /* The check that invalidates that session, if any. */
     int error;          /* A store error from a lookup, or 0. */
 };
 
 /* Installs the recorder as the transaction's journal hook until journal_recorder_end. The caller
  * must have set the public fields and zeroed the rest. */
 void journal_recorder_begin(struct journal_recorder *recorder, struct store_txn *txn);
-/* Stores the collected entries, removes the hook and frees the recorder's memory. If `happened` is
- * false, the command had no effect, and only refused locks are stored. Returns 0 or a store
- * error. */
+/* Stores the collected entries, removes the hook and frees the recorder's memory. Pass false for
+ * `happened` if the command had no effect. Only the entries about refused lock attempts are then
+ * stored. Returns 0 or a store error. */
 int journal_recorder_end(struct journal_recorder *recorder, struct store_txn *txn, bool happened);
 /* Records that a check's status has changed. Does nothing if the transaction has no journal hook.
  * Errors are reported by journal_recorder_end. */

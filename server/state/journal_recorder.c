@@ -1,5 +1,6 @@
-/* Turns the effects of one command into journal entries. The journal hook looks up each cause while
- * the state still shows it, and the entries are stored when the command has finished. */
+/* Turns the effects of one command into journal entries. While the command runs, the journal hook
+ * looks up the cause of each event, before the command overwrites the records that show the cause.
+ * The entries are stored when the command has finished. */
 
 #include <assert.h>
 
@@ -9,8 +10,8 @@
 #include "session/session.h"
 
 enum {
-    /* A session that polls for a lock gets one refusal entry per REPEAT_MS. The search for an
-     * earlier refusal covers at most REPEAT_ENTRIES entries. */
+    /* If a session keeps failing to acquire a lock, the journal records the failure only once per
+     * REPEAT_MS. The search for an earlier failure covers at most REPEAT_ENTRIES entries. */
     REPEAT_MS = 5 * 60 * 1000,
     REPEAT_ENTRIES = 256,
 };
@@ -21,8 +22,9 @@ static struct journal_recorder *recorder_of(const struct store_txn *txn)
     return (struct journal_recorder *)(void *)txn->journal_hook;
 }
 
-/* Returns true if a lookup succeeded. A real error is saved and fails the command, because
- * otherwise this server's journal would differ from the others. */
+/* Returns true if a lookup succeeded. Any error other than STORE_ENOTFOUND is saved and fails the
+ * command. Ignoring the error would make this server's journal differ from the journals of the
+ * other servers. */
 static bool recorder_found(struct store_txn *txn, int rc)
 {
     if (rc != STORE_OK && rc != STORE_ENOTFOUND) {
@@ -99,8 +101,8 @@ static bool sent_by_node(struct store_txn *txn, struct slice name)
 }
 
 /* Determines why a locked key was deleted. Patroni gives up its "leader" key with a delete that
- * uses ?cas. In a switchover, the sibling key "failover" holds the request. Patroni resets that key
- * to "{}" once the request is complete. */
+ * uses ?cas. During a switchover, Patroni's "failover" key in the same directory holds the
+ * switchover request. Patroni resets "failover" to "{}" once the request is complete. */
 static enum journal_cause deletion_cause(struct store_txn *txn, struct slice key, struct slice node)
 {
     const char *slash = memrchr(key.data, '/', key.size);
@@ -119,7 +121,8 @@ static enum journal_cause deletion_cause(struct store_txn *txn, struct slice key
                                                                         : JOURNAL_STEPPED_DOWN;
 }
 
-/* Returns true if the most recent entry for this key and session is the same refusal. */
+/* Returns true if the most recent entry for this key and session records the same refusal of the
+ * lock. */
 static bool refusal_repeats(struct store_txn *txn, const struct journal_entry *refusal)
 {
     const uint64_t now_ms = recorder_of(txn)->evidence.time_ms;
@@ -204,7 +207,8 @@ void journal_see(struct store_txn *txn, struct journal_entry *entry)
 
 void journal_see_check(struct store_txn *txn, const struct catalog_check *check)
 {
-    /* Skip the serfHealth check of a member command, whose own entry has the same information. */
+    /* Skip the serfHealth check that a COMMAND_MEMBER writes. The journal entry for that command
+     * already has the same information. */
     if (txn->journal_hook != NULL && recorder_of(txn)->evidence.kind == JOURNAL_EVIDENCE) {
         struct journal_entry entry = {.kind = JOURNAL_CHECK_CHANGED,
                                       .text[JOURNAL_NODE] = check->node};

@@ -22,8 +22,8 @@ enum {
     RESTORE_SERVICE_INDEX_PREFIX_BYTES = sizeof("service.") - 1,
 };
 
-/* The tables in the order in which they are sent, checked and replaced. Within the KV store and
- * within the catalog, a table comes before those that refer to it. */
+/* The tables, in the order in which they are sent, checked and replaced. Among the KV tables, and
+ * among the catalog tables, each table comes before the tables that refer to it. */
 static const enum store_table restore_tables[] = {
     STORE_LOCK_DELAY, STORE_SESSION,    STORE_KV,  STORE_NODE,    STORE_SERVICE,
     STORE_CHECK,      STORE_COORDINATE, STORE_ACL, STORE_JOURNAL, STORE_PRIMARY,
@@ -210,7 +210,8 @@ void restore_sum_add(struct restore_sum *sum, enum store_table table, struct sli
 
 /* --- staging --- */
 
-/* Identifies the restore that owns the staged records. It is stored under the empty key. */
+/* The head record, which identifies the restore that the staged records belong to. It is stored
+ * under the empty key. */
 struct restore_head {
     struct uuid id;
     struct session_stamp stamp; /* The time of the restore's last command. */
@@ -442,8 +443,8 @@ static int staged_has_node(struct store_txn *txn, struct slice name)
                                          : STORE_ENOTFOUND;
 }
 
-/* Returns 0 if the node, service or session that the record refers to has also been staged, and
- * STORE_ENOTFOUND if not. */
+/* Checks the record's reference to a node, service or session. Returns 0 if the referenced record
+ * has also been staged, and STORE_ENOTFOUND if not. */
 static int record_fits(struct store_txn *txn, enum store_table table, struct slice key,
                        struct slice value)
 {
@@ -483,9 +484,9 @@ static int record_fits(struct store_txn *txn, enum store_table table, struct sli
     }
 }
 
-/* Rejects a second node with the same ID. The two would share one STORE_NODE_ID record, and
- * removing one would break the other. IDs seen so far are recorded in STORE_STAGED, under a table
- * number that no chunk can contain. */
+/* Rejects a second node with the same ID. The two nodes would share one STORE_NODE_ID record, so
+ * removing one node would break the other. The IDs seen so far are recorded in STORE_STAGED, under
+ * a table number that backups cannot use. */
 static int node_id_claim(struct store_txn *txn, struct slice key, struct slice value,
                          struct errmsg *err)
 {
@@ -589,8 +590,8 @@ int restore_index_offset(struct store_txn *txn, uint64_t *offset)
     return store_index_get(txn, RESTORE_OFFSET_NAME, offset);
 }
 
-/* Raises the index offset so that `*index`, and all later indexes, are above the last index of the
- * imported state. */
+/* Raises the offset that is added to log indexes (see restore_index_offset). Afterwards `*index`
+ * and all later indexes are above the last index of the imported state. */
 static int origin_apply(struct store_txn *txn, const struct restore_origin *origin, uint64_t *index)
 {
     const uint64_t leap = 1 + (origin->index > *index ? origin->index - *index : 0);
@@ -605,7 +606,7 @@ static int origin_apply(struct store_txn *txn, const struct restore_origin *orig
                : autopilot_set(txn, *index, AUTOPILOT_SET, 0, &origin->autopilot, &done);
 }
 
-/* Copies an imported record to `out` unchanged, except that a check gets its service's name and
+/* Copies an imported record to `out`. The only change is that a check gets its service's name and
  * tags, as in Consul's own restore. */
 static bool record_adopt(struct store_txn *txn, enum store_table table, struct slice value,
                          struct buffer *out)

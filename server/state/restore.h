@@ -4,13 +4,16 @@
 /* Replaces the whole state with the contents of a backup, at the same log entry on all servers.
  *
  * The records arrive in chunks, as commands, and are staged in STORE_STAGED. A final command
- * verifies that they are complete and consistent, and then replaces the state in one transaction.
- * Every reader therefore sees either the old state or the new one.
+ * verifies that the records are complete and consistent, and then replaces the state in one
+ * transaction. Every reader therefore sees either the old state or the new one.
  *
- * Indexes never go backwards. Records that differ from the old state count as modified, and missing
- * ones as deleted, at the index of the final command. A higher index, from another cluster's log,
- * is lowered to that index. Derived tables, such as the keys held by each session, are rebuilt
- * rather than taken from the backup. All functions are deterministic. */
+ * Indexes never go backwards. A record that differs from the old state counts as modified at the
+ * index of the final command. A record that is missing from the backup counts as deleted at that
+ * index. If a record from another cluster has a higher index, its index is lowered to that of the
+ * final command.
+ *
+ * Derived tables, such as the keys held by each session, are rebuilt rather than taken from the
+ * backup. All functions are deterministic. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -39,12 +42,13 @@ bool restore_takes(enum store_table table);
  * restore_takes. */
 bool restore_record_valid(enum store_table table, struct slice key, struct slice value);
 
-/* Appends a record to a chunk, as two strings: the table number (one byte) followed by the key, and
- * then the value. Sets out->failed if memory runs out. */
+/* Appends a record to a chunk of restore data. The record is encoded as two strings. The first
+ * holds the table number (one byte) and the key, and the second holds the value. Sets out->failed
+ * if memory runs out. */
 void restore_record_put(struct buffer *out, enum store_table table, struct slice key,
                         struct slice value);
-/* Like restore_record_put, but builds a catalog key from the node name and `id`, which is a service
- * ID, a check ID or empty. Returns false and appends nothing if a name is invalid. */
+/* Like restore_record_put, but builds the catalog key from `node` and `id`. `id` is a service ID, a
+ * check ID or empty. Returns false and appends nothing if a name is invalid. */
 bool restore_record_put_named(struct buffer *out, enum store_table table, struct slice node,
                               struct slice id, struct slice value);
 /* Returns true if `records` is a well-formed chunk of valid records. */
@@ -59,9 +63,9 @@ struct restore_sum {
 void restore_sum_add(struct restore_sum *sum, enum store_table table, struct slice key,
                      struct slice value);
 
-/* Additional data for a state that is imported from Consul. Consul's clients still hold its
- * indexes, so all records keep their indexes and new ones continue above `index`. From then on, the
- * state's indexes are ahead of the log's. */
+/* Additional data for a state that is imported from Consul. Clients still hold indexes that they
+ * got from Consul. All records therefore keep their indexes, and later writes get indexes above
+ * `index`. From then on, the indexes in the state are higher than the Raft log's indexes. */
 struct restore_origin {
     uint64_t index; /* Consul's last index, or 0 for a Proconsul backup. */
     bool has_autopilot;
@@ -69,27 +73,27 @@ struct restore_origin {
 };
 /* Highest index that can be imported. JSON parsers that use doubles lose precision above it. */
 #define RESTORE_INDEX_MAX (UINT64_C(1) << 53)
-/* Appends the encoded origin to `out`, which is nothing for a Proconsul backup. Sets out->failed if
+/* Appends the encoded origin to `out`. Appends nothing for a Proconsul backup. Sets out->failed if
  * memory runs out. */
 void restore_origin_encode(struct buffer *out, const struct restore_origin *origin);
 /* Decodes the output of restore_origin_encode. Returns false if it is malformed or the index is too
  * high. */
 bool restore_origin_decode(struct slice bytes, struct restore_origin *out);
-/* Gets the amount by which the state's indexes are ahead of the log's. It is 0 unless a state was
- * imported from Consul. Returns 0 or a store error. */
+/* Gets the offset that is added to a Raft log index to obtain the index stored in records. The
+ * offset is 0 unless the state was imported from Consul. Returns 0 or a store error. */
 int restore_index_offset(struct store_txn *txn, uint64_t *offset);
 
-/* Begins a restore and discards the records staged by any other one. Repeating the call with the
- * same ID has no effect. Returns 0 or a store error. */
+/* Begins a restore, and discards the records that any other restore has staged. Repeating the call
+ * with the same ID has no effect. Returns 0 or a store error. */
 int restore_begin(struct store_txn *txn, struct session_stamp stamp, const struct uuid *id);
 /* Stages a chunk that restore_records_valid accepts. Adding a chunk twice is harmless. Returns
  * RESTORE_EINVAL if this restore has timed out or another one has begun since. */
 int restore_add(struct store_txn *txn, struct session_stamp stamp, const struct uuid *id,
                 struct slice records, struct errmsg *err);
 /* Verifies the staged records and makes them the new state. This takes time proportional to the
- * size of both states. Returns RESTORE_EINVAL if records are missing or inconsistent. Repeating a
- * successful call succeeds and has no effect. It does not record individual changes, so the caller
- * must wake all blocking queries after the commit. */
+ * size of the old and the new state. Returns RESTORE_EINVAL if records are missing or inconsistent.
+ * Repeating a successful call succeeds and has no effect. The function does not record individual
+ * changes, so the caller must wake all blocking queries after the commit. */
 int restore_finish(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                    const struct uuid *id, const struct restore_sum *sum,
                    const struct restore_origin *origin, struct errmsg *err);

@@ -1,8 +1,8 @@
 #ifndef SERVER_STATE_SESSION_REQUEST_H
 #define SERVER_STATE_SESSION_REQUEST_H
 
-/* The validation that Consul's servers perform before they create a session, whichever protocol the
- * request arrived in. */
+/* The validation that Consul's servers perform before they create a session. It is the same for all
+ * protocols through which a request can arrive. */
 
 #include <stdint.h>
 
@@ -16,17 +16,19 @@ enum session_request_error {
     SESSION_REQUEST_ETTL = -502, /* The TTL is out of range. */
 };
 
-/* Decides which of a session's two lists of checks applies, the legacy `checks` or `node_checks`,
- * and updates them in place. Source: fixupEmptySessionChecks in Consul's HTTP API. */
+/* A session has two lists of checks: the legacy `checks`, and `node_checks`. This function decides
+ * which list applies and updates both in place. Source: fixupEmptySessionChecks in Consul's HTTP
+ * API. */
 void session_request_settle_checks(struct session *session);
 
-/* Validates `session`, sets its behavior and ttl_ms, and appends the command that creates it to
- * `command`. The caller must have generated the session's ID. `behavior` is the client's text, or
- * empty for the default. `ttl_ns_min` is the configured minimum TTL. All arguments are borrowed.
+/* Validates `session` and sets its behavior and ttl_ms. Then appends the command that creates the
+ * session to `command`. The caller must have generated the session's ID. `behavior` is the client's
+ * text, or empty for the default. `ttl_ns_min` is the configured minimum TTL. All arguments are
+ * borrowed.
  *
  * Returns 0 or a session_request_error. On error, `command` is unchanged and Consul's message is
- * appended to `fault`; it quotes the client's input and may be long. Sets command->failed if memory
- * runs out. */
+ * appended to `fault`. The message quotes the client's input and may be long. Sets command->failed
+ * if memory runs out. */
 int session_request_encode(struct buffer *command, struct session *session, struct slice behavior,
                            int64_t ttl_ns_min, struct buffer *fault);
 

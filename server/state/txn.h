@@ -61,8 +61,8 @@ struct txn_op {
     uint64_t flags;
     struct slice session;       /* The session ID as the client sent it. */
     struct slice session_fault; /* For lock: why the session ID is malformed, or empty. */
-    /* The record for each of the other kinds. A service or check record includes its node's
-     * name. */
+    /* The record for a node, service or check operation. A service or check record includes its
+     * node's name. */
     struct catalog_node node;
     struct catalog_service service;
     struct catalog_check check;
@@ -73,14 +73,14 @@ void txn_op_encode(struct buffer *out, const struct txn_op *op);
 /* Validates and counts a list of encoded operations. Returns false if it is malformed or has more
  * than TXN_OPS_MAX operations. */
 bool txn_decode(struct slice ops, uint32_t *count);
-/* Reads the next operation, which borrows from the encoded bytes. Returns false at the end. It also
- * returns false, and sets it->failed, for malformed input, which cannot happen once txn_decode has
- * accepted the list. */
+/* Reads the next operation. `*op` borrows from the encoded bytes. Returns false at the end. For
+ * malformed input, returns false and sets it->failed. That cannot happen if txn_decode has accepted
+ * the list. */
 bool txn_op_next(struct reader *it, struct txn_op *op);
 
 /* A transaction's response consists of a u8 `ok`, followed by either results or errors, in the
- * order of the operations. An error message is a sequence of parts, each of which is printed as it
- * is or quoted like Go's %q. */
+ * order of the operations. An error message is a sequence of parts. Each part is either printed
+ * verbatim or quoted like Go's %q. */
 enum txn_part { TXN_PART_PLAIN, TXN_PART_QUOTED };
 struct txn_result {
     enum txn_kind kind;

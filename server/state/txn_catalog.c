@@ -240,8 +240,9 @@ int txn_service_run(struct txn_run_state *run, const struct txn_op *op)
     return 0;
 }
 
-/* Checks that a check can be written, with the error messages that Consul uses for transactions
- * rather than for the catalog endpoint. A rejection returns 0 and sets *fine to false. */
+/* Validates the write of a health check. The error messages are those that Consul uses for
+ * transactions, which differ from those of the catalog endpoint. If the write is rejected, returns
+ * 0 and sets *fine to false. */
 static int txn_check_set_allowed(struct txn_run_state *run, const struct txn_op *op,
                                  struct slice id, bool *fine)
 {

@@ -18,16 +18,17 @@ struct txn_run_state {
     bool failed; /* An operation has been rejected. */
 };
 
-/* Part of an error message: a text followed by a quoted name, or by nothing for TXN_NO_NAME. */
+/* Part of an error message: a text followed by a quoted name. If the name is TXN_NO_NAME, only the
+ * text is used. */
 struct txn_phrase {
     const char *text;
     struct slice quoted;
 };
 #define TXN_NO_NAME ((struct slice){NULL, 0})
 
-/* These functions record an error for the current operation. The caller of txn_run undoes the
- * earlier operations. They always return 0, so that an operation can return their result
- * directly. */
+/* These functions record an error for the current operation. They always return 0, so that an
+ * operation can return their result directly. The caller of txn_run undoes the earlier
+ * operations. */
 int txn_refuse(struct txn_run_state *run, const struct txn_phrase *phrases, size_t count);
 int txn_refuse_slice(struct txn_run_state *run, struct slice text);
 int txn_refuse_text(struct txn_run_state *run, const char *text);
@@ -46,13 +47,14 @@ int txn_result_put_check(struct txn_run_state *run, const struct catalog_check *
  * catalog_registration. */
 void txn_put_check(struct buffer *out, const struct catalog_check *check);
 
-/* The checks that Consul makes before it appends an operation to its log. These functions return 0,
- * even if they reject the operation, or a store error. */
+/* These functions perform the validation that Consul does before it appends an operation to its
+ * log. They return 0 or a store error. Rejecting the operation also returns 0. */
 int txn_kv_verify(struct txn_run_state *run, const struct txn_op *op);
 int txn_node_verify(struct txn_run_state *run, const struct txn_op *op);
 int txn_service_verify(struct txn_run_state *run, const struct txn_op *op);
 
-/* These functions execute an operation. They return 0, even if they reject it, or a store error. */
+/* These functions execute an operation. They return 0 or a store error. Rejecting the operation
+ * also returns 0. */
 int txn_kv_run(struct txn_run_state *run, const struct txn_op *op);
 int txn_node_run(struct txn_run_state *run, const struct txn_op *op);
 int txn_service_run(struct txn_run_state *run, const struct txn_op *op);

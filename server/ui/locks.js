@@ -19,7 +19,7 @@ function rangeChoice(view, range) {
     h('option', { value, selected: value === range }, 'Last ' + (hours > 24 ? `${hours / 24} days` : value))));
 }
 
-/** Returns the start time of the bands. They start shortly before the first change in the range, so that a short history fills the width. */
+/** Returns the start time of the lock timelines. The timelines start shortly before the first change in the range, so that a short history fills the width. */
 function startOf(range, times) {
   const start = now() - RANGES[range] * 3600000;
   const first = times.reduce((least, time) => Math.min(least, Date.parse(time)), now());
@@ -68,7 +68,7 @@ const heldBy = span => h('p', span?.Current && span.Holder
   ? [state('passing', 'Held'), ' by ', link('sessions', span.Session, span.Holder), span.Node && [' on ', link('nodes', span.Node)]]
   : state('warning', 'Not held'));
 
-/** Converts the journal entries of one key into spans. `session` is the current holder, if there is one. */
+/** Converts the journal entries of one key into spans (periods in which the lock holder did not change). `session` is the current holder, if there is one. */
 function spansOf(entries, session) {
   const present = { Kind: session ? 'lock-released' : 'lock-acquired', Session: session?.ID, SessionName: session && holderOf(session), Node: session?.Node };
   return [...entries, present].map((next, at) => ({

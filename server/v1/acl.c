@@ -122,8 +122,8 @@ static void acl_by_name(struct http_request *request)
     }
 }
 
-/* Returns whether the request has a token, either its own or the agent's default. Consul's self and
- * logout endpoints treat a missing token like an unknown one. */
+/* Returns whether the request has a token, either one that the client sent or the agent's default
+ * token. Consul's token/self and logout endpoints treat a missing token like an unknown one. */
 static bool has_token(const struct http_request *request)
 {
     return http_token_sent(request).size > 0 ||
@@ -202,7 +202,7 @@ static bool token_has(struct store_txn *txn, const struct acl_record *token,
     return has;
 }
 
-/* Lets a token read its own policies and roles, which Consul's client agents need because they
+/* Lets a token read its own policies and roles. Consul's client agents need them because they
  * authorize requests locally. The path ends with a comma-separated list of IDs. */
 static int run_own(struct http_request *request, struct store_txn *txn,
                    struct http_read_result *result)
@@ -236,8 +236,8 @@ static void acl_own(struct http_request *request)
 
 /* --- Writing --- */
 
-/* Appends the record with the ID request->id to `out`, as JSON, or in acl_encode's format if `raw`
- * is set. On failure, sends an error response and returns false. */
+/* Appends the record with the ID request->id to `out`. The format is that of acl_encode if `raw` is
+ * set, and otherwise JSON. On failure, sends an error response and returns false. */
 static bool record_fetch(struct http_request *request, bool raw, struct buffer *out)
 {
     char id[UUID_TEXT_BYTES + 1];
@@ -279,8 +279,8 @@ static void write_on_done(struct http_request *request, const struct command_res
     buffer_deinit(&json);
 }
 
-/* Submits an ACL write. Generates a random ID, and a secret for a new token, if the record lacks
- * them. */
+/* Submits an ACL write. If the record has no ID, generates a random one. A new token without a
+ * secret also gets a random secret. */
 static void write_start(struct http_request *request, enum acl_verb verb, struct acl_record record,
                         void (*done)(struct http_request *, const struct command_result *))
 {
@@ -442,7 +442,7 @@ static void acl_bootstrap(struct http_request *request)
         store_read_end(&txn);
     }
     /* The first leader may not have created the configured management token yet. No client may
-     * bootstrap ahead of it. */
+     * bootstrap ACLs before that token exists. */
     if (rc == STORE_OK && token.modify_index == 0 &&
         v1->config->acl.tokens[ACL_USE_MANAGEMENT][0] != '\0') {
         rc = errmsg_set(&err, ACL_EBOOTSTRAPPED,

@@ -23,7 +23,7 @@ bool acl_form_read(struct http_request *request, enum acl_kind kind, struct acl_
 /* Validates everything that does not need the store, and fills the record's lists and timestamps.
  * Returns 0, or -1 with Consul's message in `err`. */
 int acl_form_check(struct acl_form *form, enum acl_verb verb, struct errmsg *err);
-/* Compiles the rules and fills the record's lists, which is the second half of acl_form_check.
+/* Performs only the second half of acl_form_check: compiles the rules and fills the record's lists.
  * Returns 0, or -1 with a message in `err`. */
 int acl_form_pack(struct acl_form *form, struct errmsg *err);
 /* Frees the memory that `form` owns. It is safe to call after a failure and on a zeroed form. */

@@ -235,7 +235,8 @@ static int check_token(struct acl_form *form, enum acl_verb verb, struct errmsg 
                                       : 0;
 }
 
-/* Packs the two members in `fields` of each list item. Duplicate items are skipped. */
+/* Packs a list of objects as pairs of strings. `fields` names the two members to take from each
+ * object. Duplicate items are skipped. */
 static struct strings pack_pairs(struct buffer *out, const json_t *list,
                                  const struct json_field fields[2])
 {
@@ -261,8 +262,9 @@ static void pack_texts(struct buffer *out, const json_t *list)
     }
 }
 
-/* Packs service identities and merges those with the same name. The merged identity applies to the
- * union of their datacenters, or to every datacenter if one of them lists none. */
+/* Packs service identities and merges those with the same name. A merged identity applies to every
+ * datacenter that any of the originals lists. If one of the originals lists no datacenters, the
+ * merged identity applies to all datacenters. */
 static struct strings pack_services(struct buffer *out, const json_t *list)
 {
     struct buffer datacenters = {0};
@@ -358,8 +360,8 @@ static void put_datacenters(struct buffer *out, struct slice packed)
     put_list_end(out, start);
 }
 
-/* Appends a list of links or identities. For links, `linked` is the kind of record that they refer
- * to. For identities it is 0. */
+/* Appends a token's or role's list of links (to policies or roles) or of identities. For links,
+ * `linked` is the kind of record that they refer to. For identities, `linked` is 0. */
 static void put_pairs(struct buffer *out, struct store_txn *txn, const char *member,
                       struct strings pairs, const struct json_field fields[2], enum acl_kind linked)
 {

@@ -107,9 +107,10 @@ static void agent_members(struct http_request *request)
 
 /* --- /v1/agent/self --- */
 
-/* Appends the "Config" object. Consul reports SessionTTLMin only in DebugConfig, but Patroni looks
- * for it in Config to adjust a session TTL that was rejected. It is therefore added here if a TTL
- * was rejected earlier on the same connection. */
+/* Appends the "Config" object. Consul reports SessionTTLMin only in DebugConfig. Patroni, however,
+ * looks for it in Config after a session TTL has been rejected, in order to adjust the TTL.
+ * SessionTTLMin is therefore added to Config if a TTL was rejected earlier on the same
+ * connection. */
 static void agent_put_self_config(struct buffer *out, const struct v1 *v1, bool with_session_ttl)
 {
     const struct config *config = v1->config;

@@ -60,8 +60,8 @@ static enum agent_health agent_health_of(const struct agent *agent,
     return worst;
 }
 
-/* These endpoints use the check format of Consul's API client. It has no type and no indexes, lists
- * every field of the definition, and uses null for empty tags. */
+/* Appends a check in the format of Consul's API client, which these endpoints use. That format has
+ * no type and no indexes, lists every field of the definition, and uses null for empty tags. */
 static void agent_put_health_check(struct buffer *out, const struct catalog_check *check)
 {
     struct catalog_check shown = *check;

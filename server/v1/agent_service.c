@@ -40,7 +40,7 @@ static bool agent_ok(struct http_request *request, int rc, const struct errmsg *
 
 #define CLIENT(request) (&(struct agent_client){&(request)->caller, http_token_sent(request)})
 
-/* A request that is waiting, either for its change to reach the catalog or for a service to
+/* A request that is waiting, either for its own change to reach the catalog or for a service to
  * change. */
 struct agent_request {
     struct agent_waiter waiter;
@@ -203,8 +203,8 @@ static void agent_service_on_wake(struct agent_waiter *waiter)
     agent_service_reply(agent_request_of(waiter));
 }
 
-/* Parses a hash of sixteen hexadecimal digits. Any other text returns false, because it cannot
- * match a service's hash. */
+/* Parses a hash of sixteen hexadecimal digits. Returns false for any other text, which cannot match
+ * a service's hash. */
 static bool agent_parse_hash(struct slice text, uint64_t *hash)
 {
     *hash = 0;

@@ -142,8 +142,8 @@ static int catalog_put_service_by_id(struct listing *listing)
     return rc;
 }
 
-/* Writes a chunk of a node and its services, which `source` lists. If the node does not exist or is
- * hidden by ACLs, writes `nothing` instead. */
+/* Writes the next chunk of the response for one node and its services. `source` lists the services.
+ * If the node does not exist or is hidden by ACLs, writes the text `nothing` instead. */
 static int catalog_piece_of_node(struct http_request *request, struct store_txn *txn,
                                  struct http_piece *piece, const struct listing_source *source,
                                  const char *nothing)
@@ -154,7 +154,8 @@ static int catalog_piece_of_node(struct http_request *request, struct store_txn 
     if (!piece->indexed) {
         rc = catalog_node_find(txn, request->rest, &node);
         if (rc == STORE_ENOTFOUND) {
-            piece->indexed = true; /* The index stays 0, which is sent as 1, like in Consul. */
+            /* The index stays 0. As in Consul, the response then reports index 1. */
+            piece->indexed = true;
             piece->done = true;
             buffer_append_text(piece->out, nothing);
             return STORE_OK;
@@ -203,8 +204,8 @@ static int catalog_piece_node_services(struct http_request *request, struct stor
     return catalog_piece_of_node(request, txn, piece, &source, "{\"Node\":null,\"Services\":null}");
 }
 
-/* Returns whether `name` could be a prefix of a node ID. In that case, watching the node by name is
- * not enough. */
+/* Returns whether `name` could be a prefix of a node ID. In that case, a blocking query cannot just
+ * watch the node with that name. */
 static bool catalog_may_be_id(struct slice name)
 {
     for (size_t i = 0; i < name.size; i++) {

@@ -21,8 +21,8 @@ struct catalog_service_buffers {
     char *extra;
 };
 /* Parses a service, including its ModifyIndex. The ID defaults to the name. `*out` borrows from
- * `json` and `buffers`. On invalid input, returns false with Go's message in `err`, in which the Go
- * type is called `type_name`. The caller must call v1_catalog_service_deinit whatever the
+ * `json` and `buffers`. On invalid input, returns false with Go's message in `err`. `type_name` is
+ * the Go type to name in that message. The caller must call v1_catalog_service_deinit whatever the
  * result. */
 bool v1_catalog_read_service(const json_t *json, const char *type_name,
                              struct catalog_service_buffers *buffers, struct catalog_service *out,

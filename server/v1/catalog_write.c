@@ -114,8 +114,8 @@ struct definition_request {
     int64_t interval_ns;
     int64_t timeout_ns;
     int64_t deregister_ns;
-    /* Unless they are DEFINITION_NOT_GIVEN, the three other_* fields override the durations
-     * above. */
+    /* Each of the three other_* fields overrides the corresponding duration above, unless its value
+     * is DEFINITION_NOT_GIVEN. */
     int64_t other_interval_ns;
     int64_t other_timeout_ns;
     int64_t other_deregister_ns;
@@ -159,8 +159,8 @@ static const struct json_field definition_fields[] = {
     JSON_FIELD_OTHERS,
 };
 
-/* A transaction accepts fewer members. It also accepts the durations under the names that its
- * responses use, because clients send those back. */
+/* In a transaction, a check definition may have fewer members. The durations are also accepted
+ * under the names used in transaction responses, because clients send those responses back. */
 static const struct json_field txn_definition_fields[] = {
     DEFINITION_COMMON_FIELDS,
     DEFINITION_FIELD("IntervalDuration", JSON_FIELD_DURATION, other_interval_ns),

@@ -1,9 +1,11 @@
-/* Implements the /v1/internal/ endpoints, which client agents call through the server port only.
- * Catalog data is sent as the registration commands that would recreate it, each preceded by its
- * size as a little-endian u32.
+/* Implements the /v1/internal/ endpoints. Client agents call them, and they are served only on the
+ * server port.
  *
- * An unknown token gets an empty result instead of an error. After an error, the agent's DNS would
- * keep returning the last primary that it knew. */
+ * Catalog data is sent as the registration commands that would recreate it. Each command is
+ * preceded by its size as a little-endian u32.
+ *
+ * A request with an unknown token gets an empty result instead of an error. An error would make the
+ * agent's DNS keep returning its old data, such as a former database primary. */
 
 #include "kv/catalog/catalog.h"
 #include "kv/catalog/primary.h"
@@ -62,8 +64,8 @@ static int internal_add_checks(struct listing *listing, struct catalog_registrat
     return rc;
 }
 
-/* Returns the highest index among the ACLs and the first `count` of these tables: nodes, services,
- * checks. */
+/* Stores in `*index` the highest Raft index of the ACL records and of `count` catalog tables. The
+ * tables are taken in this order: nodes, services, checks. */
 static int internal_tables_index(struct store_txn *txn, size_t count, uint64_t *index)
 {
     int (*const of_tables[])(struct store_txn *, uint64_t *) = {
@@ -447,8 +449,8 @@ static void internal_dump(struct http_request *request)
     }
 }
 
-/* Returns an empty list. A blocking query watches the empty service name, so it waits until its
- * timeout. */
+/* Responds with an empty list. A blocking query watches the empty service name, which never
+ * changes, so the query waits until its timeout. */
 static void internal_nothing(struct http_request *request)
 {
     http_read_start(request, &(struct http_read_spec){.flags = INTERNAL_FLAGS,
@@ -459,8 +461,8 @@ static void internal_nothing(struct http_request *request)
 
 /* --- Writing --- */
 
-/* Unlike other writes, this distinguishes a rejected command (409), which a retry would not fix,
- * from a failure (500). */
+/* Sends the result of a client agent's write. Unlike other writes, this one responds with 409 if
+ * the command was rejected, because a retry would not help. Other failures get a 500. */
 static void internal_on_proposed(void *context, enum replica_error error,
                                  const struct command_result *result)
 {
@@ -498,9 +500,9 @@ static void internal_catalog(struct http_request *request)
     }
 }
 
-/* Records an event in the journal that only a client agent knows about. With ?paused and ?ago, the
- * agent stalled for `paused` milliseconds, ending `ago` milliseconds ago. Without them, the agent
- * is stopping. */
+/* Records in the journal an event that only the client agent itself knows about. If ?paused and
+ * ?ago are given, the agent stalled for `paused` milliseconds, and the stall ended `ago`
+ * milliseconds ago. Without these parameters, the agent is stopping. */
 
 static void internal_note(struct http_request *request)
 {

@@ -104,7 +104,7 @@ static bool put_registration(struct exporter *exporter, struct slice name,
     if (service != NULL) {
         struct catalog_service plain = *service;
 
-        /* Proconsul never validated the service mesh fields. */
+        /* Omit the service mesh fields, because Proconsul never validated them. */
         plain.kind = plain.extra = SLICE_EMPTY;
         json_member(json, "Service");
         catalog_json_service_exact(json, &plain);
@@ -117,13 +117,14 @@ static bool put_registration(struct exporter *exporter, struct slice name,
     return put_record(exporter, CONSUL_REGISTER);
 }
 
-/* Appends a check. The export omits serfHealth, so a critical one is kept under another ID.
- * Otherwise Consul would report a dead primary as healthy indefinitely. */
+/* Appends a check. The export normally omits the serfHealth check. If that check is critical, it is
+ * exported under another ID instead. Otherwise Consul would report a dead node, such as a database
+ * primary, as healthy indefinitely. */
 static bool put_check(struct exporter *exporter, struct catalog_check *check)
 {
     if (slice_equal(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID)) &&
         catalog_check_is_critical(check)) {
-        /* The node's agent removes it at its first sync. */
+        /* The node's agent removes the renamed check at its first sync. */
         check->id = SLICE_LITERAL("serfHealth-before");
     }
     return put_registration(exporter, check->node, NULL, check);
@@ -141,7 +142,7 @@ static bool put_acl(struct exporter *exporter, struct slice key, struct slice va
         return put_record(exporter, CONSUL_INDEX);
     }
     if (!acl_decode(value, &record)) {
-        return true; /* This entry is a name index, not a record. */
+        return true; /* This entry only maps a name to a record, so it is not exported. */
     }
     acl_put_record(&exporter->json, &exporter->txn, &record, ACL_VIEW_WHOLE);
     return put_record(exporter, record.kind == ACL_TOKEN  ? CONSUL_TOKEN

@@ -156,7 +156,8 @@ static bool take_registration(struct record *record)
             catalog_json_pack_map(&record->lists[0], json_object_get(in, "TaggedAddresses")),
         .meta = catalog_json_pack_map(&record->lists[1], json_object_get(in, "NodeMeta"))};
 
-    /* A peer's node could have the same name as a local node. */
+    /* Skip nodes of peered clusters, because such a node could have the same name as a local
+     * node. */
     if (text_of(in, "PeerName").size > 0) {
         record->import->dropped[CONSUL_REGISTER]++;
         return true;
@@ -235,8 +236,10 @@ static bool take_acl(struct record *record, enum acl_kind kind)
 
     record->import->had_acls = true;
     if (token && (form.record.rules.size > 0 || form.record.id.size == 0)) {
-        record->import
-            ->dropped[CONSUL_OLD_TOKEN]++; /* Without its legacy rules, it could allow more. */
+        record
+            ->import
+            /* Without its legacy rules, the token could allow more than it should. */
+            ->dropped[CONSUL_OLD_TOKEN]++;
         return true;
     }
     record->import->dropped[CONSUL_POLICY] +=

@@ -1,10 +1,12 @@
 #ifndef SERVER_V1_CONSUL_STATE_H
 #define SERVER_V1_CONSUL_STATE_H
 
-/* Reads the state.bin of archives from Consul 1.8 to 1.22, and writes it as Consul 1.8.7 does. The
- * file is a MessagePack map followed by records, each of which is a type byte and one value.
- * Catalog and ACL records are converted through JSON so that the HTTP endpoints' parsers and
- * encoders apply to them. Any thread may call these functions. Source: tests/wire. */
+/* Reads and writes state.bin, the file in a Consul snapshot archive that holds the state. The
+ * formats of Consul 1.8 to 1.22 can be read, and that of Consul 1.8.7 is written.
+ *
+ * The file is a MessagePack map followed by records. Each record is a type byte and one value.
+ * Catalog and ACL records are converted through JSON, so that the parsers and encoders of the HTTP
+ * endpoints can be reused. Any thread may call these functions. Source: tests/wire. */
 
 #include "server/snapshot/archive.h"
 
@@ -44,8 +46,8 @@ struct consul_import consul_import_begin(const char *datacenter);
 void consul_import_report(const struct consul_import *import, struct buffer *out);
 
 /* Writes the store as a Consul state.bin. See archive_export for the parameters and errors. Nodes
- * are written without their ID and serfHealth check, so that Consul keeps them and their sessions
- * until their agents have joined. */
+ * are written without their ID and serfHealth check. Consul then keeps the nodes and their sessions
+ * until the nodes' agents have joined. */
 int consul_export(struct store *store, const char *folder, int fd, struct snapshot_meta *meta,
                   struct errmsg *err);
 

@@ -23,7 +23,8 @@
 
 enum {
     COORDINATE_PERIOD_MS = 5000,
-    /* maximum updates per period; as in Consul, the rest are dropped */
+    /* maximum number of updates collected between two writes; as in Consul, further updates are
+     * dropped */
     COORDINATE_PENDING_MAX = 5 * COORDINATE_BATCH_MAX,
 };
 

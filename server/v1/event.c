@@ -44,8 +44,8 @@ static bool event_service_matches(const struct agent *agent, struct regex *servi
     return false;
 }
 
-/* Compiles a filter. Returns false if this agent cannot parse a filter that the sender accepted,
- * and the event is then ignored here. */
+/* Compiles one of an event's filters. Returns false if this agent cannot parse the filter, even
+ * though the sender accepted it. This agent then ignores the event. */
 static bool event_compile(struct slice pattern, struct regex **out)
 {
     struct errmsg ignored;
@@ -78,8 +78,9 @@ static void event_on_event(void *context)
 {
     struct agent *agent = ((struct v1 *)context)->agent;
 
-    if (agent != NULL) {        /* The agent is NULL during startup and shutdown. */
-        agent_wake_soon(agent); /* Defer, because requests must not run inside gossip code. */
+    if (agent != NULL) { /* The agent is NULL during startup and shutdown. */
+        /* Wake the requests later, because they must not run inside gossip code. */
+        agent_wake_soon(agent);
     }
 }
 

@@ -63,7 +63,8 @@ static void journal_read(struct http_request *request, struct http_read_spec spe
 
 /* --- Journal entries --- */
 
-/* Returns the permission that a caller needs to see a key that the request does not name. */
+/* Returns the permission that a caller needs to see a key in the results without having named that
+ * key in the request. */
 static enum caller_access listing_access(const struct http_request *request)
 {
     return v1_of(request)->config->acl.key_list ? ACCESS_LIST : ACCESS_READ;
@@ -106,8 +107,8 @@ typedef int (*table_item)(const struct http_request *request, struct store_txn *
                           struct slice key, struct slice value, struct buffer *item,
                           uint64_t *index);
 
-/* Lists one chunk of a table, starting at the key in piece->last. piece->name serves as a flag that
- * is empty until the first item has been listed. */
+/* Lists one chunk of a table, starting at the key in piece->last. piece->name is used only as a
+ * flag here: it is empty until the first item has been listed. */
 static int table_piece(const struct http_request *request, struct store_txn *txn,
                        struct http_piece *piece, enum store_table table, table_item put)
 {
@@ -188,8 +189,8 @@ static void journal_list(struct http_request *request)
 
 /* --- Explanations --- */
 
-/* Runs one step of an explanation. The whole response is written with the last chunk, so this is
- * never called just for the index. */
+/* Runs one step of an explanation. The whole response is written in the last step. Unlike other
+ * listings, this one is therefore never called only to compute X-Consul-Index. */
 static int explain_piece(struct http_request *request, struct store_txn *txn,
                          struct http_piece *piece)
 {

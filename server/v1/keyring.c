@@ -17,7 +17,8 @@ enum {
     KEYRING_FACTOR_MAX = 5,
     KEYRING_SHOWN_MAX = 64,           /* maximum distinct keys in one response */
     KEYRING_ERRORS_BYTES_MAX = 65536, /* maximum total size of the members' error messages */
-    /* Serf's query timeout, in gossip intervals per digit of the member count */
+    /* As in Serf, a query's timeout is this many gossip intervals for each decimal digit of the
+     * member count. */
     KEYRING_GOSSIP_INTERVALS = 16,
     KEYRING_TEXT_BYTES = 48, /* buffer size for a base64 key and its NUL */
 };

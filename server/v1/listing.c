@@ -159,8 +159,9 @@ void listing_drop(struct listing *listing)
     listing->out->size = listing->start;
 }
 
-/* Returns the distance of `node` from the ?near node. Nodes without a coordinate sort last. The
- * ?near node always sorts first, although the coordinate formula could rank other nodes closer. */
+/* Returns the network distance between `node` and the node named by ?near. Nodes without a
+ * coordinate sort last. The ?near node itself always sorts first, even if the coordinate formula
+ * would rank other nodes as closer. */
 static double listing_distance(const struct listing *listing, struct slice node)
 {
     struct coordinate to;
@@ -184,7 +185,7 @@ void listing_close(struct listing *listing, struct slice node, struct slice serv
         listing_drop(listing);
         return;
     }
-    /* A sorted listing applies the filter only in its first pass. */
+    /* A listing sorted by ?near takes two passes, and the filter is applied only in the first. */
     if (listing->order == NULL || listing->ordering) {
         listing_filter_from(listing->request, out, listing->start, listing->object);
     }
@@ -462,7 +463,7 @@ void listing_start_none(struct http_request *request, unsigned flags, bool index
         return;
     }
     spec.watches[spec.watch_count++].topic =
-        STORE_TOPIC_SERVICE; /* The empty name never changes. */
+        STORE_TOPIC_SERVICE; /* Watch the empty service name, which never changes. */
     http_read_start(request, &spec);
 }
 

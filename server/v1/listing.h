@@ -55,13 +55,14 @@ struct listing_source {
     bool bare;    /* Write only what `put` appends, without JSON brackets. */
 };
 
-/* Writes the next chunk of a listing, for use in an http_read_spec.piece callback. For a blocking
- * query that will keep waiting, it reads only the index. */
+/* Writes the next chunk of a listing. Call it from an http_read_spec.piece callback. If the request
+ * is a blocking query that will keep waiting, only the result's index is read. */
 int listing_piece(struct http_request *request, struct store_txn *txn, struct http_piece *piece,
                   const struct listing_source *source);
 
-/* Reads the index on the first chunk, for callbacks that do not use a listing_source. Returns true
- * if the query will keep waiting or the read failed. The callback must then return `*rc`. */
+/* For http_read_spec.piece callbacks that do not use a listing_source. On the first chunk, reads
+ * the result's index. Returns true if the read failed or the request is a blocking query that will
+ * keep waiting. The callback must then return `*rc`. */
 bool listing_is_waited_for(
     struct http_request *request, struct store_txn *txn, struct http_piece *piece,
     int (*index)(struct http_request *request, struct store_txn *txn, uint64_t *index), int *rc);
@@ -71,9 +72,9 @@ bool listing_is_waited_for(
 void listing_open(struct listing *listing);
 /* Like listing_open, but starts the object member `name`. */
 void listing_open_member(struct listing *listing, struct slice name);
-/* Finishes the current element, which belongs to `node` and to the service named `service` (empty
- * for none). The element is removed if ACLs hide these or it does not match the filter. An error
- * sets `listing->out->failed`. */
+/* Finishes the current element. `node` and `service` name the node and the service that the element
+ * belongs to. `service` is empty if there is none. The element is removed if ACLs hide that node or
+ * service, or if the element does not match the filter. An error sets `listing->out->failed`. */
 void listing_close(struct listing *listing, struct slice node, struct slice service);
 /* Removes the current element from the output. */
 void listing_drop(struct listing *listing);
@@ -106,14 +107,15 @@ int listing_instances_begin(struct http_request *request, struct store_txn *txn,
  * omission. Returns STORE_ENOTFOUND at the end. */
 int listing_instance_next(struct listing *listing, bool with_checks,
                           struct catalog_service *service, struct catalog_node *node, bool *wanted);
-/* Starts a listing of the service's instances, after the caller has validated the parameters. A
- * blocking query watches `topic` for this service. It uses request->state and sends the response,
- * including any error. */
+/* Starts a listing of the service's instances. The caller must already have validated the
+ * parameters. A blocking query watches `topic` for this service. This function uses request->state
+ * and sends the response, including any error. */
 void listing_start_service(struct http_request *request, unsigned flags, enum store_topic topic,
                            int (*piece)(struct http_request *request, struct store_txn *txn,
                                         struct http_piece *piece));
-/* Like listing_start_service, but returns an empty list, for kinds of instances that Proconsul does
- * not have. If `indexed` is set, the response carries the index of a service without instances. */
+/* Like listing_start_service, but responds with an empty list. It is used for kinds of instances
+ * that Proconsul does not have, such as Connect proxies. If `indexed` is set, X-Consul-Index is the
+ * same as for a service without instances. */
 void listing_start_none(struct http_request *request, unsigned flags, bool indexed);
 
 /* An http_read_spec.run callback that writes an empty list. Always returns STORE_OK. */
@@ -122,8 +124,8 @@ int listing_run_none(struct http_request *request, struct store_txn *txn,
 
 /* Makes a blocking query wake up on any change in `topic`. `spec` must have a free watch slot. */
 void listing_watch(struct http_read_spec *spec, enum store_topic topic);
-/* Makes a blocking query wake up on changes in `topic` to the name in request->rest. It uses
- * request->state. When out of memory, sends an error response and returns false. */
+/* Makes a blocking query wake up when the object named by request->rest changes in `topic`. This
+ * function uses request->state. When out of memory, sends an error response and returns false. */
 bool listing_watch_named(struct http_request *request, struct http_read_spec *spec,
                          enum store_topic topic);
 
@@ -147,8 +149,8 @@ bool listing_meta_matches(const struct http_request *request, struct strings met
 bool listing_tags_match(const struct http_request *request, struct strings tags);
 
 /* Compiles ?filter, if present, into request->filter, which the request owns. If the filter is
- * invalid, sends an error response and returns false. `index_headers` adds the index headers that
- * Consul's catalog errors have. */
+ * invalid, sends an error response and returns false. If `index_headers` is set, the error response
+ * includes the index headers, as Consul's catalog errors do. */
 bool listing_filter_begin(struct http_request *request, enum filter_kind kind, bool index_headers);
 /* Applies the request's filter to the JSON object that extends from offset `object` to the end of
  * `out`. If the object does not match, truncates `out` to `start`. */

@@ -47,8 +47,8 @@ struct operator_asked {
     void (*done)(struct http_request *request, struct slice answer);
 };
 
-/* Receives the leader's result and calls the continuation in request->state. The continuation is
- * wrapped in a struct because C cannot convert a function pointer to void *. */
+/* Receives the leader's result and passes it to the callback stored in request->state. The callback
+ * is wrapped in a struct because C cannot convert a function pointer to void *. */
 static void operator_on_answer(void *context, const char *failure, struct slice answer)
 {
     struct http_request *request = context;
@@ -253,7 +253,8 @@ static bool autopilot_from_body(const json_t *root, struct autopilot_config *out
     return true;
 }
 
-/* Sends the result of the write. As in Consul, it is always true without ?cas. */
+/* Sends the result of the write. As in Consul, the result is always true unless the request has
+ * ?cas. */
 static void autopilot_on_set(struct http_request *request, const struct command_result *result)
 {
     http_reply_json(request, result->ok ? SLICE_LITERAL("true") : SLICE_LITERAL("false"));

@@ -308,7 +308,7 @@ static void session_create_handler(struct http_request *request)
 /* --- Destroying and renewing --- */
 
 /* Parses the session ID in the path. On failure, sends Consul's error response and returns false.
- * Sets `*exists` to false if the ID passes Consul's check but is not a UUID. */
+ * Some IDs pass Consul's validation but are not UUIDs. For such an ID, sets `*exists` to false. */
 static bool session_path_id(struct http_request *request, unsigned flags, struct uuid *id,
                             bool *exists)
 {
@@ -329,9 +329,9 @@ static bool session_path_id(struct http_request *request, unsigned flags, struct
     return true;
 }
 
-/* Checks that ACLs allow the caller to change the session, based on the session's node. If not,
- * sends a "Permission denied" response and returns false. Clears `*exists` if the lookup finds no
- * session. */
+/* Checks that ACLs allow the caller to change the session. The required permission depends on the
+ * session's node. If the permission is missing, sends a "Permission denied" response and returns
+ * false. Sets `*exists` to false if there is no such session. */
 static bool session_may_write(struct http_request *request, const struct uuid *id, bool *exists)
 {
     struct store_txn txn;

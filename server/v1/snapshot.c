@@ -29,7 +29,7 @@ enum {
     SNAPSHOT_PIECE_BYTES = 1024 * 1024, /* bytes of records per Raft command */
     SNAPSHOT_RETRY_MS = 500,
     SNAPSHOT_RETRIES_MAX = 60, /* maximum retries of one restore command */
-    /* An unpacked state may be this many times limits.state_max_size. */
+    /* An unpacked state may be at most this many times as large as limits.state_max_size. */
     SNAPSHOT_STATE_BYTES_MAX_FACTOR = 2,
     SNAPSHOT_DISK_DIVISOR = 4, /* An unpacked state may use 1/4 of the free disk space. */
 };
@@ -98,8 +98,8 @@ static void snapshot_free(struct snapshot_request *snapshot)
 
 /* --- Responses. Each of them ends the operation. --- */
 
-/* Releases the HTTP request and its resources. Returns true if the client is still waiting for a
- * response. */
+/* Releases this operation's hold on the HTTP request, and the resources that the request uses.
+ * Returns true if the client is still waiting for a response. */
 static bool snapshot_release(struct snapshot_request *snapshot)
 {
     struct http_request *request = snapshot->request;
@@ -349,8 +349,8 @@ static void restore_propose(struct snapshot_request *snapshot, enum command_rest
                    restore_on_proposed, snapshot);
 }
 
-/* Returns whether the store has space for the current state plus two copies of the new one, which
- * it briefly needs. */
+/* Returns whether the store has enough space for the restore. For a short time, the store must hold
+ * the current state plus two copies of the new state. */
 static bool restore_fits(const struct snapshot_request *snapshot)
 {
     struct store_usage usage;

@@ -234,8 +234,8 @@ static bool txn_read_service(struct txn_read *read, const json_t *json)
     if (ok) {
         const json_t *id = json_find(input.record, "ID");
 
-        /* Undo the default of using the name as the ID. A get looks up a service by ID only, so a
-         * missing ID must stay visible. */
+        /* The parser uses the name as the ID if the ID is missing. Undo that default here, because
+         * a "get" operation looks up a service by ID only and must see that the ID is missing. */
         if (!json_is_string(id) || json_string_length(id) == 0) {
             op.service.id = SLICE_EMPTY;
         }
@@ -509,8 +509,9 @@ static void txn_start_read(struct http_request *request, struct buffer *ops)
     http_read_start(request, &spec);
 }
 
-/* Authorizes the operations early so that the response can list the denied ones, which
- * http_write_start would not do. If any is denied, sends the response and returns false. */
+/* Authorizes the operations before http_write_start does, because only this function can list the
+ * denied operations in the response. If any operation is denied, sends the response and returns
+ * false. */
 static bool txn_check_caller(struct http_request *request, struct slice ops)
 {
     struct buffer answer = {0};

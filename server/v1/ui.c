@@ -1,5 +1,5 @@
-/* Serves the web UI. The assembler embeds the files of server/ui in the program unchanged. They
- * contain no secrets, and they fetch all data from /v1 with the user's token. */
+/* Serves the web UI. The files of server/ui are embedded unchanged in the program by the assembler.
+ * The files contain no secrets. The UI fetches all data from /v1 with the user's token. */
 
 #include <assert.h>
 

@@ -110,9 +110,11 @@ const struct http_route *const *v1_routes_with_ui(struct v1 *v1,
  * are matched against this node's name and local services, so `v1` must outlive the list. Returns
  * NULL when out of memory. */
 struct events *v1_events_new(struct v1 *v1);
-/* Handles a gossip event, for membership_options.on_event. A user event is added to the event list,
- * a new-leader event makes the agent resync with the catalog, and a query response goes to the
- * keyring request that is waiting for it. `event` is borrowed for the call. */
+/* Handles a gossip event. This is the callback for membership_options.on_event. `event` is borrowed
+ * for the call.
+ * - A user event is added to the event list.
+ * - A new-leader event makes the agent resync with the catalog.
+ * - A query response goes to the keyring request that is waiting for it. */
 void v1_hear(struct v1 *v1, const struct gossip_event *event);
 /* Announces through gossip that this server has become the leader. It cannot fail. */
 void v1_tell_leader(struct v1 *v1);

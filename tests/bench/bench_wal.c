@@ -37,7 +37,8 @@
 enum {
     BENCH_ROUNDS_MAX = 101,
     BENCH_AHEAD_BYTES = 16 * 1024 * 1024,
-    BENCH_RAW_BYTES = 64 * 1024 * 1024, /* the same size as a log segment */
+    /* size of a raw test file; the same as that of a log segment */
+    BENCH_RAW_BYTES = 64 * 1024 * 1024,
 };
 
 enum bench_raw_kind { BENCH_RAW_APPEND, BENCH_RAW_ALLOCATED, BENCH_RAW_ZEROED, BENCH_RAW_KINDS };

@@ -29,7 +29,8 @@ static struct crc32c fuzz_crc32c;
 
 static void fuzz_remove(void)
 {
-    (void)rmdir(fuzz_folder); /* Each input checks that the directory is left empty. */
+    /* The directory is empty, because the run of each input checks that. */
+    (void)rmdir(fuzz_folder);
 }
 
 static void fuzz_compress(struct slice bytes, struct buffer *out)

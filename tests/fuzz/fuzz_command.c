@@ -1,7 +1,7 @@
 /* Fuzzes the commands in log entries. The input is a sequence of commands, each prefixed with a u16
- * size, which are applied in one transaction that is then aborted. command_apply must fail, which
- * stops a server, exactly when command_valid rejects the command. A refused or unknown command must
- * change nothing. */
+ * size. The commands are applied in one transaction, which is then aborted. A failure of
+ * command_apply stops a server, so command_apply must fail exactly when command_valid rejects the
+ * command. A refused or unknown command must change nothing. */
 
 #include <assert.h>
 #include <stdio.h>

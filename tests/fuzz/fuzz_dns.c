@@ -12,8 +12,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 enum { FUZZ_SETTINGS = 16 };
 
 static struct dns_fixture fixture;
-/* All inputs share one resolver, as queries on one thread do, to detect state that leaks from one
- * response into the next. */
+/* All inputs share one resolver, as the queries on one thread do. This exposes state that leaks
+ * from one response into the next. */
 static struct dns_resolver *resolver;
 static struct dns_zone *zones[FUZZ_SETTINGS];
 

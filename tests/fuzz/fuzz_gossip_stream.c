@@ -1,5 +1,5 @@
-/* Fuzzes gossip's TCP messages. A message that is complete when scanned incrementally must also be
- * complete when scanned at once. The response must be a complete message or empty. */
+/* Fuzzes gossip's TCP messages. If an incremental scan finds a message complete, a single scan of
+ * all the bytes must agree. The response must be a complete message or empty. */
 
 #include "tests/fuzz/gossip_member.h"
 

@@ -28,7 +28,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         http_fixture_open(&fixture, -1); /* Do not open a listener. */
     }
     struct http_conn *conn = http_conn_new(fixture.server.http);
-    /* The first byte selects where the rest is split. */
+    /* The first byte selects where the rest of the input is split into two chunks. */
     const size_t cut = (size - 1) * data[0] / 256;
 
     assert(conn != NULL);

@@ -1,5 +1,5 @@
-/* Fuzzes `explain` with arbitrary journal entries, such as a restored backup could contain. Each
- * entry is prefixed with a u8 size. The explanation must always be valid JSON. */
+/* Fuzzes `explain` with arbitrary journal entries, because a restored backup could contain any
+ * bytes. Each entry is prefixed with a u8 size. The explanation must always be valid JSON. */
 
 #include <assert.h>
 
@@ -11,7 +11,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static const enum journal_field targets[] = {JOURNAL_KEY, JOURNAL_NODE, JOURNAL_SERVICE};
-    static struct store *store; /* It stays empty because every transaction is aborted. */
+    static struct store *store; /* The store stays empty because every transaction is aborted. */
     struct reader it = reader_from(slice_from((const char *)data, size));
     const struct explain_question question = {.target = targets[reader_u8(&it) % 3],
                                               .name = SLICE_EMPTY,

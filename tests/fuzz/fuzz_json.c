@@ -1,6 +1,6 @@
-/* Fuzzes the request bodies of the endpoints that decode JSON, through to the store. The first byte
- * selects the endpoint. Agent service and check definitions are parsed and validated but not
- * registered. */
+/* Fuzzes the request bodies of the endpoints that decode JSON. Accepted requests are applied to the
+ * store. The first byte selects the endpoint. Agent service and check definitions are parsed and
+ * validated but not registered. */
 
 #define HTTP_FIXTURE_AGENT
 #include "server/agent/agent_definition.h"

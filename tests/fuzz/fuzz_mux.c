@@ -1,5 +1,6 @@
-/* Fuzzes the frames that a client agent sends after its hello. The callbacks treat channel data as
- * commands, so that channels are closed, finished and written to from inside the parser. */
+/* Fuzzes the yamux frames that a client agent sends after its hello message. The callbacks
+ * interpret channel data as commands. They therefore close, finish and write to channels while the
+ * parser is still running. */
 
 #include <assert.h>
 #include <stdlib.h>

@@ -1,6 +1,6 @@
-/* Fuzzes a client agent's multiplexed connection to a server: the hello, followed by frames on
- * channels that the callbacks read, pause, write to and close. The input is fed in chunks to a
- * connection without a socket. */
+/* Fuzzes a client agent's multiplexed connection to a server. The input is the hello message
+ * followed by frames, and is fed in chunks to a connection that has no socket. The callbacks read,
+ * pause, write to and close the channels. */
 
 #include <stdlib.h>
 

@@ -1,6 +1,7 @@
-/* Fuzzes the RPC protocols of Consul's agents, with the input in two chunks. The input must not be
- * able to inject lines into the resulting HTTP request, and all memory must be released. The input
- * is also treated as a record, whose JSON form must convert back. */
+/* Fuzzes the RPC protocols of Consul's agents. The input arrives in two chunks and is translated
+ * into an HTTP request. It must not be able to inject lines into that request, and all memory must
+ * be released. The input is also decoded as a record and converted to JSON, and that JSON must
+ * convert back to a record. */
 
 #include <assert.h>
 #include <stdlib.h>

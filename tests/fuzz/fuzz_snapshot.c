@@ -1,6 +1,6 @@
-/* Fuzzes the snapshot file reader. A snapshot must either be rejected with an error message or
- * load, and a loaded state must survive being written and loaded again. Unless the first byte is
- * odd, the checksums are repaired first, so that inputs get past the checksum comparison. */
+/* Fuzzes the snapshot file reader. A snapshot must either load successfully or be rejected with an
+ * error message. A loaded state must survive being written and loaded again. If the first byte is
+ * even, the checksums are repaired first, so that the input gets past the checksum comparison. */
 
 #include <assert.h>
 #include <dirent.h>

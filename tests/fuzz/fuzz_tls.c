@@ -14,7 +14,8 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* `bytes` overwrite the traffic from offset `at`, counting both directions together. */
+/* Damage to the TLS traffic. `bytes` overwrite the traffic from offset `at`. The offset counts the
+ * bytes of both directions together. */
 struct damage {
     size_t at, passed;
     struct slice bytes;

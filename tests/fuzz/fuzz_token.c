@@ -1,6 +1,6 @@
-/* Fuzzes ACL tokens in the query string and in both token headers; they must never authorize a
- * write. The same bytes are then sent by an authorized client as the body of a token, policy or
- * role. */
+/* Fuzzes ACL tokens in the query string and in both token headers. A fuzzed token must never
+ * authorize a write. An authorized client then sends the same bytes as the body of a token, policy
+ * or role. */
 
 #include "tests/unit/support/http_fixture.h"
 
@@ -52,8 +52,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         http_fixture_open(&fixture, -1);
         http_fixture_deny(&fixture, secret);
     }
-    /* Skip inputs with a dash. The fuzzer can learn a valid secret from comparisons or create its
-     * own token, and every valid secret contains dashes. */
+    /* Skip inputs that contain a dash, as every valid secret does. Otherwise the fuzzer could learn
+     * a valid secret from comparisons, or use a token that it created itself. */
     for (size_t i = 0; i < 3 && memchr(data, '-', size) == NULL; i++) {
         buffer_printf(&request, "PUT /v1/kv/a%s", places[i][0]);
         buffer_append(&request, data, size);

@@ -1,6 +1,6 @@
-/* Fuzzes log recovery with one arbitrary segment. Recovery must not crash. A log that it accepts
- * must be readable, accept a new entry, and still have that entry after a restart. Unless the first
- * byte is odd, the checksums are repaired first, so that inputs get past the checksum
+/* Fuzzes log recovery with one arbitrary segment. Recovery must not crash. If recovery succeeds,
+ * the log must be readable, accept a new entry, and still have that entry after a restart. If the
+ * first byte is even, the checksums are repaired first, so that the input gets past the checksum
  * comparison. */
 
 #include <assert.h>
@@ -30,7 +30,8 @@ static void fuzz_remove(void)
     (void)rmdir(fuzz_dir);
 }
 
-/* Syncs and allocations are skipped, for speed and so that no header can create a huge file. */
+/* Syncs and disk space allocations are skipped. This is faster, and it keeps a fuzzed header from
+ * creating a huge file. */
 static int fuzz_sync(void *context, int fd)
 {
     (void)context;

@@ -55,7 +55,8 @@ static struct gossip *fuzz_member(const char *name, const char *key)
     return member;
 }
 
-/* Advances to the member's next deadline `count` times. Returns the resulting time. */
+/* Advances the time to the member's next deadline and delivers a tick, `count` times in a row.
+ * Returns the resulting time. */
 static uint64_t fuzz_tick(struct gossip *member, uint64_t now_us, int count)
 {
     for (int i = 0; i < count; i++) {

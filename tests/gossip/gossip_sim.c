@@ -30,12 +30,12 @@
 
 enum {
     PARTS = 4,
-    /* Datagrams that the socket buffer of a paused member holds. */
+    /* The number of datagrams that fit into the socket buffer of a paused member. */
     BUFFERED_MAX = 256,
     CONNECT_TRIES = 3,
     SEEDS = 3,
-    /* A majority of the servers decides that a member has failed. The first server is the
-     * leader. */
+    /* The number of servers. A member counts as failed when a majority of them agree. The first
+     * server is the leader. */
     SERVERS = 5,
     RETRY_JOIN_S = 5,
     SETTLE_S = 60,
@@ -45,7 +45,7 @@ enum {
     QUIET_S = 60,
     PACKETS_QUIET = 3,
     DEATHS = 20,
-    MANY = 300, /* larger pools use DEATHS_OF_MANY, to save time */
+    MANY = 300, /* pool size above which only DEATHS_OF_MANY members are killed, to save time */
     DEATHS_OF_MANY = 5,
     MEMBER_HOURS = 100, /* minimum member-hours over which false alarms are counted */
     CUT_AFTER_S = 20,
@@ -59,15 +59,15 @@ struct node {
     uint32_t address; /* address number; changes when the machine moves */
     uint32_t part;    /* network partition; only members in the same one can communicate */
     uint64_t stopped_until_us;
-    uint64_t tick_us;   /* when its next tick is due */
-    uint64_t well_us;   /* when its process started */
+    uint64_t tick_us;   /* when the member's next tick is due */
+    uint64_t well_us;   /* when the member's process started */
     double deaf;        /* fraction of incoming datagrams lost */
     double mute;        /* fraction of outgoing datagrams lost */
     uint64_t steady_us; /* time of the last fault on this member */
-    uint32_t buffered;  /* datagrams queued while it is paused */
-    bool left;          /* it has left or is leaving */
+    uint32_t buffered;  /* datagrams queued while the member is paused */
+    bool left;          /* the member has left or is leaving */
     bool gone;
-    uint64_t failed_us;  /* when the leader marked it failed, or 0 */
+    uint64_t failed_us;  /* when the leader marked the member failed, or 0 */
     uint64_t verdict_us; /* when a majority of the servers confirmed the failure by probing, or 0 */
 };
 
@@ -77,7 +77,7 @@ struct event {
     uint64_t at_us;
     uint64_t order;
     enum event_type type;
-    uint32_t to; /* address number */
+    uint32_t to; /* address number of the destination */
     uint32_t from;
     struct slice bytes; /* owned by the event */
 };
@@ -230,8 +230,8 @@ static double cable_passes(const struct node *node)
     return (1 - node->deaf) * (1 - node->mute);
 }
 
-/* Models TCP, which retransmits after one second and then after two more. An attempt needs both
- * directions of both members' links to work. */
+/* Models a TCP connection attempt, which is retried after one second and again after two more. An
+ * attempt succeeds only if both members can send and receive. */
 static void sim_connect(struct sim *sim, enum event_type type, uint32_t from, uint32_t to,
                         struct slice bytes)
 {
@@ -271,7 +271,8 @@ static bool node_is_well(const struct node *node)
            node->well_us + WELL_S * SECOND_US < node->sim->now_us;
 }
 
-/* Tracks since when the condition `is` has held. Returns true if it has just become true. */
+/* Records in `*since_us` when the condition `is` became true. Returns true if it has just become
+ * true. */
 static bool note_since(uint64_t *since_us, bool is, uint64_t now_us)
 {
     const bool begins = is && *since_us == 0;
@@ -280,7 +281,8 @@ static bool note_since(uint64_t *since_us, bool is, uint64_t now_us)
     return begins;
 }
 
-/* Updates the failure times and false alarm counts after a server's view of `subject` changed. */
+/* Updates the failure times and false alarm counts after a server's view of `target` has
+ * changed. */
 static void sim_judge(struct sim *sim, struct node *target)
 {
     const bool is_well = node_is_well(target);
@@ -326,7 +328,7 @@ static void on_tell(void *context, const struct gossip_event *event)
 
 /* --- the machines --- */
 
-/* Schedules the node's next tick. Call it after every call into its core. */
+/* Schedules the node's next tick. Call this after every call into the node's gossip core. */
 static void node_schedule(struct node *node)
 {
     const uint64_t deadline_us = gossip_deadline_us(node->core);
@@ -348,8 +350,8 @@ static uint32_t sim_new_address(struct sim *sim, uint32_t position)
     return sim->route_count++;
 }
 
-/* Models retry_join. The node keeps contacting every seed that it does not know to be alive, so
- * that two parts of a pool cannot stay unaware of each other. */
+/* Models retry_join. The node keeps contacting every seed member that it does not know to be alive.
+ * Two parts of a pool therefore cannot stay unaware of each other. */
 static void node_join(struct node *node)
 {
     struct sim *sim = node->sim;
@@ -568,7 +570,8 @@ static bool is_right(const struct node *target, const struct gossip_member *seen
            (target->left && seen->status == GOSSIP_LEFT);
 }
 
-/* Returns how many members have a wrong view of `subject`. If `say` is set, traces each of them. */
+/* Returns how many members have a wrong view of `target`. If `say` is set, traces each of those
+ * members. */
 static size_t node_count_wrong(const struct node *target, bool say)
 {
     const struct sim *sim = target->sim;
@@ -593,8 +596,8 @@ static size_t node_count_wrong(const struct node *target, bool say)
     return wrong;
 }
 
-/* Runs until all members have a correct view of `subject`, or of every member if it is NULL.
- * Returns the seconds taken, or at least SETTLE_S on a timeout. */
+/* Runs until all members have a correct view of `target`. If `target` is NULL, their view of every
+ * member must be correct. Returns the seconds taken, or at least SETTLE_S on a timeout. */
 static double sim_settle(struct sim *sim, const struct node *target)
 {
     const uint64_t begin_us = sim->now_us;
@@ -664,8 +667,8 @@ static bool node_is_steady(const struct node *node)
            since_us + STEADY_S * SECOND_US < node->sim->now_us;
 }
 
-/* Returns true if the partition has a steady seed, through which a member with a new address can
- * find the others. */
+/* Returns true if the partition has a seed member without recent faults. A member with a new
+ * address needs such a seed to find the others. */
 static bool part_has_seed(const struct sim *sim, uint32_t part)
 {
     bool has = false;
@@ -676,8 +679,8 @@ static bool part_has_seed(const struct sim *sim, uint32_t part)
     return has;
 }
 
-/* Runs for `seconds`. Returns false if a member considers a reachable member failed for more than
- * HELD_S seconds. `held_s` tracks that duration for each pair of members. */
+/* Runs for `seconds`. Returns false if one member regards another, reachable member as failed for
+ * more than HELD_S seconds. `held_s` tracks that duration for each pair of members. */
 static bool story_elapse(struct sim *sim, uint64_t seconds, uint8_t *held_s)
 {
     for (uint64_t second = 0; second < seconds; second++) {
@@ -786,8 +789,8 @@ static int compare_doubles(const void *a, const void *b)
     return difference < 0 ? -1 : difference > 0;
 }
 
-/* Kills a member and restarts it. Stores how long the leader took to mark it failed, and how long a
- * majority of the servers took. */
+/* Kills a member and restarts it. Stores in `*failed_s` how long the leader took to mark the member
+ * failed, and in `*verdict_s` how long a majority of the servers took to confirm the failure. */
 static void measure_death(struct sim *sim, double *failed_s, double *verdict_s)
 {
     const uint32_t first = sim->node_count > SERVERS ? SERVERS : SEEDS;

@@ -66,8 +66,9 @@ enum sim_fault {
     SIM_FAULT_COUNT,
 };
 
-/* Faults are numbered so that a run can omit them. These classes have the first numbers, and
- * individual faults follow in the order in which they occur. */
+/* Classes of faults. Every fault has a number, so that a run can omit it. Each class takes one of
+ * the first numbers. Individual faults get the following numbers, in the order in which they
+ * occur. */
 enum sim_fault_class {
     SIM_CLASS_DROP,
     SIM_CLASS_DUPLICATE,
@@ -76,7 +77,8 @@ enum sim_fault_class {
     SIM_CLASS_COUNT,
 };
 
-/* Each stream has its own random sequence, so that omitting a fault does not change the others. */
+/* The independent sources of faults. Each has its own random sequence, so that omitting one fault
+ * does not change the other faults. */
 enum sim_stream {
     SIM_STREAM_FAULT,
     SIM_STREAM_CHANGE,
@@ -152,10 +154,11 @@ struct sim_node {
     raft_id vote;
     struct sim_clock clock;
     raft_id known_leader;
-    bool damaged;             /* the server is down until its corrupt log is restored */
-    uint64_t quorum_since_ms; /* server's time of the last role, term or configuration change */
-    uint64_t deadline_ms;     /* the core's deadline on the server's clock */
-    uint64_t wake_ms;         /* the next wake-up in simulator time */
+    bool damaged; /* the server is down until its corrupt log is restored */
+    /* time of the last role, term or configuration change, on the server's clock */
+    uint64_t quorum_since_ms;
+    uint64_t deadline_ms; /* the core's deadline on the server's clock */
+    uint64_t wake_ms;     /* the next wake-up in simulator time */
 };
 
 struct sim_message {
@@ -176,7 +179,8 @@ enum sim_event_type {
     SIM_COMPACT,
     SIM_FETCHED, /* the snapshot at `index` has arrived */
     SIM_LOST,    /* the server learns that its connection to `peer` is lost */
-    /* Later steps of a fault. `op` holds the state of their random generator. */
+    /* The later steps of a multi-step fault. For these events, `op` holds the state of the fault's
+     * random generator. */
     SIM_DEPOSE,  /* `node` is isolated; `peer` stopped hearing from it earlier */
     SIM_REJOIN,  /* the isolated `node` is reconnected */
     SIM_ELECTED, /* `node` was recently elected */
@@ -212,8 +216,8 @@ struct sim_committed {
     raft_term committed_in;
 };
 
-/* An (index, term) pair that has appeared in some log. By the log matching property, the pair
- * determines the other fields. */
+/* An (index, term) pair that has appeared in some server's log. By Raft's log matching property,
+ * the pair determines `prev_term` and `value`. */
 struct sim_seen {
     raft_index index;
     raft_term term;
@@ -286,7 +290,8 @@ struct sim_stats {
 /* The parameters of a run, drawn from its seed. Probabilities are in parts per 10,000. */
 struct sim_parameters {
     size_t voter_count;
-    size_t node_count;  /* the voters and at most one non-voter at first; grows later */
+    /* initially the voters plus at most one non-voter; grows as servers are added */
+    size_t node_count;
     size_t first_count; /* servers in the first configuration */
     bool bootstrap_all;
     uint32_t election_ms;
@@ -320,7 +325,8 @@ struct sim_parameters {
     uint64_t ttl_ms;   /* shortest session TTL */
     uint64_t apply_ms; /* maximum delay before committed entries are applied */
     size_t segment_bytes;
-    size_t cache_bytes; /* kept small, so that replication and applying read from disk */
+    /* size of the log's cache; small, so that entries must often be read from disk */
+    size_t cache_bytes;
 };
 
 struct sim_configuration {
@@ -334,9 +340,10 @@ struct sim_options {
     bool verbose;
     bool full;
     bool fleet; /* run sim_fleet.c */
-    bool duel;  /* always use the parameters of sim_parameters_duel */
-    /* Tests the simulator itself: the run fails if a server crashes (or, in a duel, is deposed)
-     * while the network is partitioned. */
+    bool duel;  /* depose the leader repeatedly in every run (see sim_parameters_duel) */
+    /* Plants a failure to test the simulator itself. The run then fails if a server crashes while
+     * the network is partitioned. With `duel`, it fails if a server is deposed during a
+     * partition. */
     bool planted;
     /* The faults to omit, indexed by fault number. May be NULL. */
     const bool *left_out;
@@ -399,8 +406,9 @@ void sim_stats_add(struct sim_stats *total, const struct sim_stats *more);
 void sim_advance(struct sim *sim, uint64_t until_ms);
 /* Returns the running leader with the highest term, or SIM_NODES_MAX if there is none. */
 size_t sim_leader_now(const struct sim *sim);
-/* Returns true if a read has succeeded since the faults stopped and every member except `but` has
- * applied a command with a value of at least `since`. Pass SIM_NODES_MAX to exempt nobody. */
+/* Returns true if the cluster has made progress. A read must have succeeded since the faults
+ * stopped. Also, every member except `but` must have applied a command whose value is at least
+ * `since`. If `but` is SIM_NODES_MAX, no member is exempt. */
 bool sim_progressed(const struct sim *sim, uint64_t since, size_t but);
 /* Proposes new commands at `node`, unless it is down or paused. */
 void sim_propose_at(struct sim *sim, size_t node);
@@ -409,12 +417,12 @@ void sim_read_at(struct sim *sim, size_t node);
 
 /* --- sim_shrink.c --- */
 
-/* Repeats a failing run with fewer and fewer faults, as long as it fails in the same way, and
- * prints the remaining faults. Returns the program's exit status. */
+/* Repeats a failing run with fewer and fewer faults, for as long as the run fails in the same way.
+ * Prints the faults that remain. Returns the program's exit status. */
 int sim_shrink(const struct sim_options *options);
-/* Reports the failed check to the shrinking parent process, if there is one. */
+/* If this process is a child of sim_shrink, reports the failed check to the parent. */
 void sim_shrink_failed(const char *what);
-/* Reports the number of faults so far to the shrinking parent process, if there is one. */
+/* If this process is a child of sim_shrink, reports the number of faults so far to the parent. */
 void sim_shrink_note(size_t fault_count);
 
 /* --- sim_fleet.c --- */
@@ -451,15 +459,15 @@ void sim_parameters_draw(struct sim *sim);
 void sim_configuration_make(struct sim *sim);
 /* Stores a copy of a configuration and returns its position in sim->configurations. */
 uint64_t sim_configuration_add(struct sim *sim, const struct raft_configuration *configuration);
-/* Returns the position of an encoded configuration in sim->configurations. Fails the run if it is
- * unknown. */
+/* Returns the position of an encoded configuration in sim->configurations. Fails the run if the
+ * configuration is not there. */
 uint64_t sim_configuration_find(const struct sim *sim, const void *bytes, size_t size);
 
 /* --- sim_fault.c --- */
 
-/* Begins the next fault of `stream`: assigns its number, saves the random state in `*random`, and
- * switches to the fault's own random sequence. Returns false if the fault is omitted. The caller
- * must call sim_fault_leave in either case. */
+/* Begins the next fault of `stream`. Assigns the fault's number, saves the run's random state in
+ * `*random`, and switches to the fault's own random sequence. Returns false if this run omits the
+ * fault. The caller must call sim_fault_leave in either case. */
 bool sim_fault_enter(struct sim *sim, enum sim_stream stream, uint64_t *random);
 /* Restores the random state that sim_fault_enter saved. */
 void sim_fault_leave(struct sim *sim, uint64_t random);
@@ -479,8 +487,9 @@ void sim_transfer(struct sim *sim, size_t node);
 
 /* --- sim_duel.c --- */
 
-/* Sets the parameters for a duel: a cluster of three whose leader is deposed repeatedly, so quickly
- * that a new leader can be elected between two heartbeats of the old one. */
+/* Sets the parameters for a "duel" between two leaders. The cluster has three servers, and its
+ * leader is deposed repeatedly. Elections are so fast that a new leader can win between two
+ * heartbeats of the old one. */
 void sim_parameters_duel(struct sim *sim);
 /* Starts a multi-step fault that isolates `node` while clients keep reading from it. */
 void sim_depose(struct sim *sim, size_t node);
@@ -491,7 +500,8 @@ void sim_duel_dispatch(struct sim *sim, const struct sim_event *event);
 
 /* --- sim_change.c --- */
 
-/* Attempts a random configuration change and schedules the next, until the faults stop. */
+/* Attempts a random configuration change and schedules the next attempt. The attempts end when the
+ * faults stop. */
 void sim_change(struct sim *sim);
 /* Returns the number of voters in the configuration. */
 size_t sim_voters(const struct raft_configuration *configuration);
@@ -500,12 +510,13 @@ void sim_change_remove(struct raft_configuration *configuration, size_t at);
 /* Proposes `configuration` at the leader `node`. */
 void sim_change_propose(struct sim *sim, size_t node,
                         const struct raft_configuration *configuration);
-/* Makes a random server take a snapshot, and schedules the next one. */
+/* Makes a random server take a snapshot, and schedules the next snapshot. */
 void sim_compact(struct sim *sim);
 
 /* --- sim_clock.c --- */
 
-/* Gives the server's clock a random start value and a drift that the lease tolerates. */
+/* Gives the server's clock a random start value and a random drift. The drift is small enough for
+ * the leader's lease to stay safe. */
 void sim_clock_init(struct sim *sim, size_t node);
 /* Returns the clock's reading at simulator time `at_ms`. */
 uint64_t sim_clock_shows(const struct sim_clock *clock, uint64_t at_ms);
@@ -526,11 +537,13 @@ void sim_node_start(struct sim *sim, size_t node);
 /* Crashes a server. It loses its memory and all but a random prefix of its pending writes. In full
  * mode, a `machine` crash also loses the store. */
 void sim_node_crash(struct sim *sim, size_t node, bool machine);
-/* Sets event->now_ms, passes the event to the server's core, and checks and executes the update. */
+/* Sets event->now_ms and passes the event to the server's Raft core. Then checks and executes the
+ * update that the core returns. */
 void sim_node_step(struct sim *sim, size_t node, struct raft_event *event);
-/* Completes the server's due writes and reports them to its core. */
+/* Completes the server's disk writes that are due, and reports them to its Raft core. */
 void sim_node_disk_done(struct sim *sim, size_t node);
-/* Removes the oldest pending write from the disk model, applying it if `durable` is set. */
+/* Removes the oldest pending write from the disk model. If `durable` is set, the write takes
+ * effect; otherwise it is lost. */
 void sim_node_disk_first(struct sim *sim, size_t node, bool durable);
 /* Makes all pending writes complete within the normal disk latency. */
 void sim_node_disk_hurry(struct sim *sim, size_t node);
@@ -547,8 +560,8 @@ bool sim_node_configuration(const struct sim *sim, const struct sim_log *log, ra
 void sim_node_reload(struct sim *sim, size_t node);
 /* Reconciles the disk model's log with its snapshot at startup (rule 9 in raft.h). */
 void sim_node_recover(const struct sim *sim, struct sim_node *server);
-/* Returns true if the server is a voter according to its log, or if it does not know yet that the
- * entry that removed its vote is committed. */
+/* Returns true if the server may start an election. It may if it is a voter according to its log.
+ * It also may if it has lost its vote but does not know yet that this change is committed. */
 bool sim_node_may_campaign(const struct sim *sim, size_t node);
 /* Returns true if the server is running and not paused. */
 bool sim_node_awake(const struct sim *sim, size_t node);
@@ -577,9 +590,11 @@ void sim_check_update(struct sim *sim, size_t node, const struct raft_event *eve
 void sim_check_step(struct sim *sim, size_t node, const struct raft_update *update);
 /* Checks the log matching property for the newly appended entry at `index`. */
 void sim_check_append(struct sim *sim, size_t node, raft_index index);
-/* Checks that the state on which an outgoing message depends is durable (dissertation 3.8). */
+/* Checks that an outgoing message depends only on state that is already durable (Raft dissertation,
+ * section 3.8). */
 void sim_check_message(struct sim *sim, size_t node, const struct raft_message *message);
-/* Checks that a completed read is not stale, and passes it on to the waiting client, if any. */
+/* Checks that a completed read is not stale, and passes the result to the waiting client, if
+ * any. */
 void sim_check_read(struct sim *sim, size_t node, const struct raft_read *read);
 
 #endif

@@ -1,7 +1,7 @@
-/* Checks the invariants after every step: the five Raft properties (dissertation figure 3.2), that
- * responses depend only on durable state, that reads see all earlier commits, and that pre-votes
- * change nothing. The checks use global knowledge of the cluster and favour simplicity over
- * speed. */
+/* Checks the invariants after every step. These are the five Raft properties (dissertation, figure
+ * 3.2) and three more: responses depend only on durable state, reads see all earlier commits, and
+ * pre-votes change nothing. The checks use global knowledge of the cluster and favour simplicity
+ * over speed. */
 
 #include <inttypes.h>
 #include <stdarg.h>
@@ -73,8 +73,8 @@ static void sim_seen_grow(struct sim *sim)
     sim->seen_capacity = capacity;
 }
 
-/* Entries with the same index and term must be equal and have the same preceding term. By
- * induction, this proves log matching for all logs that ever existed. */
+/* Entries with the same index and term must be equal, and the entries before them must have the
+ * same term. By induction, this proves log matching for all logs that ever existed. */
 void sim_check_append(struct sim *sim, size_t node, raft_index index)
 {
     const struct sim_log *log = &sim->nodes[node].log;
@@ -235,7 +235,8 @@ void sim_check_update(struct sim *sim, size_t node, const struct raft_event *eve
     }
 }
 
-/* Checks that a leader steps down when it has not heard from a quorum for too long (6.2). */
+/* Checks that a leader steps down when it has not heard from a quorum for too long (Raft
+ * dissertation, section 6.2). */
 static void sim_check_quorum(const struct sim *sim, size_t node)
 {
     const struct sim_node *server = &sim->nodes[node];
@@ -261,7 +262,8 @@ static void sim_check_quorum(const struct sim *sim, size_t node)
                 server->id, long_ms);
 }
 
-/* Checks that the server uses the last configuration in its log, committed or not (4.1). */
+/* Checks that the server uses the last configuration in its log, committed or not (Raft
+ * dissertation, section 4.1). */
 static void sim_check_configuration(const struct sim *sim, size_t node,
                                     const struct raft_update *update)
 {

@@ -1,6 +1,6 @@
-/* Simulates clients. Each runs one operation at a time and occasionally switches servers. All
- * clients read and write keys. Some also acquire locks with sessions, which they renew or
- * abandon. */
+/* Simulates clients. Each client runs one operation at a time and occasionally switches servers.
+ * All clients read and write keys. Some also create sessions and acquire locks, and later renew or
+ * abandon those sessions. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -127,7 +127,8 @@ static void command_check(struct sim *sim, struct buffer *out, bool critical)
     buffer_deinit(&encoded);
 }
 
-/* Encodes the CAS as a transaction, with a second write that succeeds or fails with it. */
+/* Encodes the CAS as a transaction that also contains a second write. Both succeed or fail
+ * together. */
 static void command_txn(struct buffer *out, const struct sim_op *op, uint64_t value)
 {
     struct buffer ops = {0};
@@ -385,8 +386,8 @@ static void client_follow_leader(struct sim *sim, struct sim_client *client)
     }
 }
 
-/* In the final phase, client 0 reads every key. Once all sessions must have expired, it acquires
- * every lock. */
+/* Runs the final phase, in which client 0 reads every key. After enough time for all sessions to
+ * expire, the client acquires every lock. */
 static void client_finish(struct sim *sim, size_t client)
 {
     struct sim_full *full = sim->full;
@@ -434,7 +435,8 @@ void sim_client_next(struct sim *sim, size_t client)
 
 /* --- responses --- */
 
-/* Checks that a client never sees a server's state go backwards, unless its store was wiped. */
+/* Checks that a client never sees a server's state go backwards, unless that server's store was
+ * wiped. */
 static void client_saw(struct sim *sim, struct sim_client *client, const struct sim_op *op)
 {
     const struct sim_server *server = &sim->full->servers[op->node];

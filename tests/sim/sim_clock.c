@@ -30,9 +30,9 @@ uint64_t sim_clock_moment(const struct sim_clock *clock, uint64_t shown_ms)
     return at_ms;
 }
 
-/* The safety margin is the difference between lease_ms and the time for which voters honour the
- * lease. Each clock may drift by a third of it, so two clocks can differ by two thirds. The rest is
- * left for jumps. */
+/* The lease has a safety margin, because voters honour it for longer than lease_ms. Each clock may
+ * drift by a third of that margin, so two clocks can differ by two thirds. The rest of the margin
+ * is left for clock jumps. */
 void sim_clock_init(struct sim *sim, size_t node)
 {
     const struct sim_parameters *parameters = &sim->parameters;
@@ -56,8 +56,8 @@ void sim_clock_init(struct sim *sim, size_t node)
     }
 }
 
-/* Jumps and rate changes stay within the lease's margin. Jumps are far enough apart that at most
- * one affects any lease. */
+/* Jumps and rate changes stay within the lease's safety margin. Jumps are so far apart that no
+ * lease is affected by more than one. */
 void sim_clock_disturb(struct sim *sim, size_t node)
 {
     struct sim_clock *clock = &sim->nodes[node].clock;

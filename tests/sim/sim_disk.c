@@ -1,7 +1,7 @@
 /* Simulates a disk in memory. Each file has two versions: the one that reads see and the one that
- * survives a machine crash. Unsynced writes are listed as extents, and a machine crash keeps each
- * of them, loses it, or tears it at any byte. Of the unsynced directory changes, it keeps a random
- * prefix. */
+ * survives a machine crash. Unsynced writes are recorded as extents. In a machine crash, each
+ * extent survives, is lost, or is torn at any byte. A random prefix of the unsynced directory
+ * changes survives. */
 
 #include <assert.h>
 #include <errno.h>
@@ -12,8 +12,9 @@
 #include "tests/sim/sim_full.h"
 
 enum { SIM_HANDLE_DIR = SIM_HANDLES_MAX, SIM_HANDLE_LOCK };
-/* Size of the closing mark that may precede the last batch. It has that batch's number, so damage
- * in it also looks like a torn write. */
+/* Size of the mark that the log writes when it is idle or closing. Such a mark may precede the last
+ * batch and carries that batch's number. Damage in the mark therefore looks like a torn write, as
+ * does damage in the batch. */
 enum { SIM_MARK_BYTES = 32 };
 
 /* --- files --- */
@@ -64,7 +65,7 @@ static void file_sync_extent(struct sim_file *file, const struct sim_extent *ext
 }
 
 /* Makes each unsynced extent durable completely, partly or not at all. A range that was written
- * twice gets its latest contents, which is one of the outcomes possible on a real disk. */
+ * twice gets its latest contents. A real disk can produce that outcome too. */
 static void file_sync_some(struct sim_files *files, struct sim_file *file)
 {
     struct sim *sim = files->sim;
@@ -176,7 +177,8 @@ static void folder_sync(struct sim_files *files, size_t count)
 
 /* --- struct wal_files --- */
 
-/* Counts one change. Returns true if the simulated process has died, so the change must fail. */
+/* Counts one change to the disk. Returns true if the simulated process has died, in which case the
+ * change must fail. */
 static bool disk_frozen(struct sim_files *files)
 {
     if (!files->frozen) {
@@ -195,7 +197,8 @@ bool sim_disk_is_full(const struct sim_files *files)
            (files->full_until_ms > files->sim->now_ms && !files->sim->healed);
 }
 
-/* Returns true if the disk is full and the file is new or would have to grow to `end`. */
+/* Returns true if an operation must fail because the disk is full. Only creating a file, or growing
+ * one to `end`, needs space. */
 static bool disk_lacks_space(const struct sim_files *files, const struct sim_file *file,
                              uint64_t end)
 {

@@ -1,6 +1,7 @@
-/* Injects multi-step faults that random faults would rarely produce: deposing a leader without its
- * knowledge, and partitioning the network during a configuration change. The later steps derive
- * their random numbers from the first, so omitting the fault omits all of its steps. */
+/* Injects multi-step faults that would rarely occur by chance. One deposes a leader without its
+ * knowledge. The other partitions the network during a configuration change. The later steps of a
+ * fault derive their random numbers from the first step, so omitting the fault omits all of its
+ * steps. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -57,7 +58,8 @@ static void sim_stretch(struct sim *sim, size_t node)
     free(events);
 }
 
-/* Schedules frequent reads at `node`, and few or many writes at any other leader. */
+/* Schedules frequent reads at `node`, and writes at any other leader. The rate of writes is
+ * randomly either high or low. */
 static void sim_depose_clients(struct sim *sim, size_t node)
 {
     const uint64_t end_ms = 3 * (uint64_t)sim->parameters.election_ms;
@@ -147,9 +149,9 @@ static void sim_rejoin_later(struct sim *sim, size_t node)
                                      .op = sim_random(sim)});
 }
 
-/* The hardest test of the lease. The leader stays alive but is isolated and keeps receiving reads,
- * while the others elect a new leader and accept writes. Server `deaf` stopped hearing from the
- * leader earlier. */
+/* The hardest test of the lease. The leader stays alive but is isolated and keeps receiving reads.
+ * Meanwhile the other servers elect a new leader and accept writes. The server `deaf` lost contact
+ * with the old leader before the others did. */
 static void sim_depose_now(struct sim *sim, size_t node, size_t deaf)
 {
     const bool restarted = sim_chance(sim, 3000);
@@ -243,8 +245,8 @@ void sim_elected(struct sim *sim, size_t node)
     sim_fault_leave(sim, random);
 }
 
-/* Partitions the network so that at most `count` of the configuration's servers, including the
- * leader, are on the leader's side. Servers outside the configuration get a random side. */
+/* Partitions the network. At most `count` servers of the configuration, including the leader, end
+ * up on the leader's side. Servers outside the configuration are put on a random side. */
 static void sim_split_off(struct sim *sim, size_t node,
                           const struct raft_configuration *configuration, size_t count)
 {
@@ -268,8 +270,8 @@ static void sim_split_off(struct sim *sim, size_t node,
     }
 }
 
-/* Asks a newly elected leader to remove a voter, then isolates it alone or with up to half of the
- * voters. Each side may then use a different configuration. */
+/* Asks a newly elected leader to remove a voter. Then isolates the leader, alone or with up to half
+ * of the voters. The two sides may then use different configurations. */
 static void sim_split(struct sim *sim, size_t node)
 {
     if (!sim_node_awake(sim, node) || sim->nodes[node].role != RAFT_LEADER) {

@@ -44,8 +44,8 @@ void sim_network_heal(struct sim *sim)
 
 void sim_crash_and_restart(struct sim *sim, size_t node, bool machine)
 {
-    /* Often restart the server before the others notice, to test that it still honours the leader's
-     * lease. */
+    /* Often restart the server before the others notice the crash. This tests that a restarted
+     * server still honours the leader's lease. */
     const uint64_t longest_ms = sim_chance(sim, 4000) ? sim->parameters.election_ms / 4
                                                       : 4 * (uint64_t)sim->parameters.election_ms;
     const uint64_t down_ms = sim_between(sim, 1, longest_ms);
@@ -114,7 +114,8 @@ void sim_lost(struct sim *sim, size_t node, raft_id peer)
     sim_node_step(sim, node, &event);
 }
 
-/* Resets one or all of a server's connections. Possibly only one end notices. */
+/* Resets one or all of a server's connections. Sometimes only one end of a connection notices the
+ * reset. */
 static void sim_reset(struct sim *sim, size_t node)
 {
     const bool all = sim_chance(sim, 5000);
@@ -148,8 +149,8 @@ void sim_transfer(struct sim *sim, size_t node)
 
 /* --- servers --- */
 
-/* Returns true if no server is retired or has a corrupt log, so the cluster can afford to lose
- * one. */
+/* Returns true if the cluster can afford to lose a server, that is, if no server is already retired
+ * or has a corrupt log. */
 static bool sim_may_damage(const struct sim *sim)
 {
     size_t lost = 0;

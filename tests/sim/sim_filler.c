@@ -24,7 +24,7 @@ static struct slice filler_key(struct sim *sim, char out[16])
     return slice_from_text(out);
 }
 
-/* Encodes a random transaction. Some fail, and must then change nothing. */
+/* Encodes a random transaction. Some of these transactions fail, and must then change nothing. */
 static void filler_txn(struct sim *sim, struct buffer *out)
 {
     static const enum txn_verb verbs[] = {TXN_SET, TXN_CAS, TXN_DELETE, TXN_GET, TXN_DELETE_TREE};

@@ -45,14 +45,15 @@ struct fleet_machine {
     char name[FLEET_NAME_BYTES]; /* the configured node_name */
     unsigned id;                 /* the node id in its data_dir */
     bool up;
-    uint64_t up_ms;        /* when it last went up or down */
-    uint64_t start_ms;     /* when it restarts */
-    bool gone;             /* it left gracefully or will return under another name */
-    bool unsynced;         /* its agent has not synced its services to the catalog yet */
-    uint64_t synced_ms;    /* when the first sync after the last start completed */
-    bool held_back;        /* its node was critical when it restarted */
-    size_t mute_to;        /* a machine that cannot reach this one; its own number means none */
-    bool registered;       /* its database's service is registered with its agent */
+    uint64_t up_ms;     /* when the machine last went up or down */
+    uint64_t start_ms;  /* when the machine restarts */
+    bool gone;          /* the machine left gracefully or will return under another name */
+    bool unsynced;      /* the agent has not synced its services to the catalog yet */
+    uint64_t synced_ms; /* when the first sync after the last start completed */
+    bool held_back;     /* the machine's node was critical when the machine restarted */
+    /* a machine that cannot reach this one; this machine's own number if there is none */
+    size_t mute_to;
+    bool registered;       /* the database's service is registered with the agent */
     unsigned ttl_session;  /* the database's TTL-only session, or 0 */
     unsigned serf_session; /* a session that depends on serfHealth, or 0 */
 };
@@ -66,7 +67,7 @@ struct fleet {
     size_t leader;
     unsigned last_id;
     struct fleet_machine machines[FLEET_MACHINES];
-    struct fleet_member members[4 * FLEET_MACHINES]; /* the leader's view */
+    struct fleet_member members[4 * FLEET_MACHINES]; /* the members as the leader sees them */
     size_t member_count;
     struct reconcile_orphans orphans;
     uint64_t session_check_grace_ms;
@@ -284,8 +285,8 @@ static void fleet_forget_member(struct fleet *fleet, size_t place)
             (fleet->member_count - place) * sizeof(fleet->members[0]));
 }
 
-/* Marks a machine's member alive. As in server/gossip/membership.c, it replaces any earlier member
- * at the same address. */
+/* Marks a machine's member as alive. As in server/gossip/membership.c, that member replaces any
+ * earlier member at the same address. */
 static void fleet_hear(struct fleet *fleet, size_t number)
 {
     const struct fleet_machine *machine = &fleet->machines[number];
@@ -333,8 +334,8 @@ static void fleet_judge_members(struct fleet *fleet)
     }
 }
 
-/* Returns how many servers report the member unreachable: all live servers if it has failed, and
- * otherwise at most the one in mute_to. */
+/* Returns how many servers report the member as unreachable. If the member has failed, all live
+ * servers do. Otherwise only the server in `mute_to` can. */
 static size_t fleet_reporters(const struct fleet *fleet, const struct fleet_member *member)
 {
     const struct fleet_machine *machine = &fleet->machines[member->machine];
@@ -366,7 +367,8 @@ static struct reconcile_verdict fleet_judge(const struct fleet *fleet,
     return reconcile_judge(&evidence);
 }
 
-/* Collects the commands, which are applied after the comparison has finished reading. */
+/* Collects the commands that the leader's reconciliation produces. They are applied after the
+ * reconciliation has finished reading the store. */
 static void fleet_on_difference(void *context, enum catalog_member_status status, struct slice name,
                                 const struct buffer *command)
 {
@@ -546,8 +548,8 @@ static bool fleet_is_critical(const struct fleet *fleet, const struct fleet_mach
     return critical;
 }
 
-/* Suspends the checks while two members have the same name. The previous owner counts as alive
- * until gossip detects its failure. */
+/* Suspends the invariant checks while two members have the same name. The previous owner of the
+ * name counts as alive until gossip detects its failure. */
 static void fleet_excuse_heir(struct fleet *fleet, const struct fleet_machine *machine)
 {
     for (size_t i = 0; i < fleet->member_count; i++) {
@@ -580,7 +582,8 @@ static void fleet_check_grace(const struct fleet *fleet, const struct fleet_mach
     store_read_end(&txn);
 }
 
-/* Suspends the checks while a majority is down, because no member can be declared failed then. */
+/* Suspends the invariant checks while a majority of the servers is down, because no member can be
+ * declared failed then. */
 static void fleet_excuse_minority(struct fleet *fleet)
 {
     size_t up = 0;
@@ -644,8 +647,8 @@ static void fleet_check_living(const struct fleet *fleet, struct store_txn *txn,
                 "%s lives, and a session that depends on it has ended", machine->name);
 }
 
-/* Returns true if an agent runs the checks of the node's services, or died too recently for that to
- * be detected. */
+/* Returns true if an agent runs the checks of the node's services. Also returns true if that agent
+ * died too recently for its death to be detected. */
 static bool fleet_is_checked(const struct fleet *fleet, struct slice name)
 {
     for (size_t i = 0; i < FLEET_MACHINES; i++) {
@@ -670,8 +673,8 @@ static void fleet_check_returned(const struct fleet *fleet, const struct fleet_m
                 "%s is named before its agent has said what it runs", machine->name);
 }
 
-/* Returns true if the leader does not know the node's member but is still waiting to hear from it,
- * after a restore or an election. */
+/* Returns true if the leader is still waiting to hear from the node's gossip member. After a
+ * restore or an election, the leader waits for members that it does not know yet. */
 static bool fleet_is_awaited(const struct fleet *fleet, struct slice node_id)
 {
     const uint64_t since_ms =

@@ -34,7 +34,8 @@ enum {
     SIM_NAMES_MAX = 256,  /* unsynced changes to one directory */
     /* Size of a file name, including the NUL. */
     SIM_FILE_NAME_MAX = 40,
-    /* Every server commits at multiples of this index, so that their states can be compared. */
+    /* Every server commits its store at each log index that is a multiple of this number, so that
+     * the servers' states can be compared. */
     SIM_APPLY_STEP = 8,
     SIM_TTL_LAST_MS = 1000000, /* TTL of the session for the final lock check */
     /* States that the linearizability search may visit per key. */
@@ -59,8 +60,9 @@ struct sim_file {
     struct sim_extent *pending; /* writes and allocations since the last sync */
     size_t pending_count;
     size_t pending_capacity;
-    uint64_t last_synced;   /* start offset of the last synced write that was not all zeros */
-    uint64_t synced_before; /* previous value of last_synced; restored if that write is zeroed */
+    uint64_t last_synced; /* start offset of the last synced write that was not all zeros */
+    /* previous value of last_synced, used again if the last write is zeroed */
+    uint64_t synced_before;
 };
 
 struct sim_name {
@@ -84,7 +86,7 @@ struct sim_files {
     struct sim *sim;
     struct wal_files table;
     struct snapshot_ops ops; /* the snapshot code's interface to the same disk */
-    uint64_t random;         /* generator state for the log's salts or for snapshot faults */
+    uint64_t random; /* state of the random generator for the log's salts or for snapshot faults */
     struct sim_folder folder;
     struct sim_folder durable;
     struct sim_name_change changes[SIM_NAMES_MAX];
@@ -94,7 +96,7 @@ struct sim_files {
     bool handle_used[SIM_HANDLES_MAX];
     bool sync_fails; /* the next sync fails */
     bool garbles;    /* a crash may corrupt unsynced data */
-    bool frozen;     /* simulate a dying process: all changes fail after `steps_left` more */
+    bool frozen; /* simulate a dying process: after `steps_left` more changes, all changes fail */
     unsigned steps_left;
     uint64_t full_until_ms; /* the disk is full until then or until the faults stop */
     bool full_for_good;
@@ -111,17 +113,17 @@ void sim_disk_deinit(struct sim_files *files);
 /* Simulates a crash; all files must be closed. A process crash keeps all written data. A `machine`
  * crash keeps the synced data and a random part of the rest. */
 void sim_disk_crash(struct sim *sim, size_t node, struct sim_files *files, bool machine);
-/* Flips one bit in a log file, before the file's last synced write. Returns false if it finds no
- * such data or a bit is already flipped. */
+/* Flips one bit in a log file, at an offset before the file's last synced write. Returns false if
+ * there is no data at such an offset, or if a bit is already flipped. */
 bool sim_disk_flip(struct sim *sim, size_t node);
-/* Forgets the flipped bit, and restores it first if `undo` is set. */
+/* Discards the record of the flipped bit. If `undo` is set, flips the bit back first. */
 void sim_disk_unflip(struct sim *sim, size_t node, bool undo);
 
 /* --- the log --- */
 
-/* Opens the log, fills in `state` and compares it with the model. This determines which of the
- * model's pending writes survived. Returns false if the server cannot start because its log is
- * corrupt or its disk is full. */
+/* Opens the real log and fills in `state`. Compares the log with the disk model to determine which
+ * of the model's pending writes survived. Returns false if the server cannot start because its log
+ * is corrupt or its disk is full. */
 bool sim_wal_open(struct sim *sim, size_t node, struct raft_state *state);
 /* Queues the update's write in the server's real log. */
 void sim_wal_write(struct sim *sim, size_t node, const struct raft_update *update);
@@ -141,8 +143,8 @@ void sim_wal_close(struct sim *sim, size_t node);
 
 /* --- snapshots --- */
 
-/* Opens the snapshot directory at startup. Checks that the newest snapshot is intact and at least
- * as new as the model's. */
+/* Opens the snapshot directory at startup. Checks that the newest snapshot is intact, and at least
+ * as new as the snapshot in the disk model. */
 void sim_snapshot_open(struct sim *sim, size_t node);
 /* Closes the snapshot directory and frees any unfinished snapshot writer. */
 void sim_snapshot_close(struct sim *sim, size_t node);
@@ -183,9 +185,10 @@ struct sim_server {
     struct wal *wal;
     uint64_t wal_durable; /* last sequence that the log reported durable */
     bool wal_failed;
-    bool wal_full;         /* the log has reported a full disk */
-    uint64_t hand_over_ms; /* earliest time for the next transfer due to a full disk */
-    uint64_t wal_mark_ms;  /* when the idle log next needs wal_step */
+    bool wal_full; /* the log has reported a full disk */
+    /* earliest time at which a full disk may trigger another leadership transfer */
+    uint64_t hand_over_ms;
+    uint64_t wal_mark_ms; /* when the idle log next needs wal_step */
     struct snapshot_dir *snapshots;
     struct snapshot_writer *snapshot_writer; /* NULL unless a snapshot is being written */
     struct store *store;                     /* owned by the process and reused in the next run */
@@ -201,7 +204,7 @@ struct sim_server {
     bool in_turn;
 };
 
-/* A command. Commands are identified by a unique number, their value. */
+/* A state machine command. Each command is identified by a unique number, called its value. */
 struct sim_command {
     char *bytes; /* the log payload: the value followed by the command */
     size_t size;
@@ -260,7 +263,9 @@ struct sim_op {
     bool txn;      /* send the CAS inside a transaction */
     bool critical; /* the status that SIM_OP_CHECK registers */
     size_t
-        touch_node; /* For a renewal, 1 + the leader that is waiting to apply touch_index, or 0. */
+        /* For a renewal: the number of the leader that is waiting to apply touch_index, plus one. 0
+         * if no leader is waiting. */
+        touch_node;
     raft_index touch_index;
 };
 
@@ -322,7 +327,7 @@ struct sim_full {
     bool quiet;        /* final phase: only client 0 starts new operations */
     size_t looked;     /* number of keys that client 0 has read in the final phase */
     bool locking;      /* client 0 now acquires every lock */
-    size_t locked;     /* number of locks that it has acquired */
+    size_t locked;     /* number of locks that client 0 has acquired */
 };
 
 /* Allocates sim->full, which sim_full_free releases. */
@@ -359,17 +364,19 @@ void sim_session_turn(struct sim *sim, size_t node);
 void sim_session_created(struct sim *sim, size_t node, const struct session *session);
 /* Removes the timer of a session that has ended. */
 void sim_session_ended(struct sim *sim, size_t node, const struct uuid *id);
-/* Returns true if the operation's session has expired and its end is proposed but not applied. */
+/* Returns true if the operation's session has expired, and the command that ends it has been
+ * proposed but not yet applied. */
 bool sim_session_is_ending(struct sim *sim, size_t node, uint64_t op_number);
 /* Renews the operation's session on the leader, which must be ready to serve reads. Returns false
  * if the session does not exist. */
 bool sim_session_touch(struct sim *sim, size_t node, uint64_t op);
-/* Returns the position in sim_full.sessions that is encoded in a session id. */
+/* Decodes a session id. Returns the session's position in sim_full.sessions. */
 size_t sim_session_of(const struct uuid *id);
 
 /* --- sim_server.c --- */
 
-/* Stores a copy of an encoded command for operation `op` (0 if none). Returns its value. */
+/* Stores a copy of an encoded command for operation `op` (0 if none). Returns the command's value,
+ * the unique number that identifies it. */
 uint64_t sim_command_add(struct sim *sim, const struct buffer *bytes, uint64_t op);
 /* Proposes a command at the leader `node`. Returns false if the core rejects it. */
 bool sim_server_propose(struct sim *sim, size_t node, uint64_t value);
@@ -386,7 +393,8 @@ void sim_server_read(struct sim *sim, size_t node, const struct sim_read *asked,
                      const struct raft_read *read);
 /* Continues the operations that were waiting for the entries just applied. */
 void sim_server_applied(struct sim *sim, size_t node);
-/* Ends the operations of the crashed server's clients with an unknown outcome. */
+/* Ends the open operations of the crashed server's clients. Their outcome is reported as
+ * unknown. */
 void sim_server_crashed(struct sim *sim, size_t node);
 
 /* --- sim_client.c --- */

@@ -10,8 +10,9 @@
 #include "session/session.h"
 #include "tests/sim/sim_full.h"
 
-/* Returns the shortest simulator time that a server's clock can measure as `ms`. Clocks drift by up
- * to 6.7%, and jump by less than election_ms / 16 at most once per 3 * election_ms. */
+/* Returns the shortest span of simulator time in which a server's clock can advance by `ms`. Clocks
+ * drift by up to 6.7%. They jump at most once per 3 * election_ms, each time by less than
+ * election_ms / 16. */
 static uint64_t judge_at_least(const struct sim *sim, uint64_t ms)
 {
     const uint64_t slack_ms = ms / 8 + sim->parameters.election_ms / 16 + 2;
@@ -220,7 +221,8 @@ static void judge_members(struct sim *sim, size_t leader)
     }
 }
 
-/* Drops the operations with an unknown outcome that were never applied, to shorten the search. */
+/* Shortens the search by dropping the operations whose outcome is unknown to the client and that no
+ * server applied. */
 static void judge_drop(struct sim *sim)
 {
     struct sim_full *full = sim->full;

@@ -24,7 +24,8 @@ enum {
 
 static const uint64_t LINEAR_OPEN = UINT64_MAX;
 
-/* Open operations in the same group are interchangeable except for their start time. */
+/* An operation is open if it has no response. Open operations in the same group are interchangeable
+ * except for their start time. */
 enum linear_group { LINEAR_ALONE = 0, LINEAR_OPEN_DELETE, LINEAR_OPEN_UNSEEN, LINEAR_GROUPS };
 
 struct linear_operation {
@@ -202,8 +203,9 @@ static bool linear_is_seen(const struct linear_key *key, const struct linear_ope
     return false;
 }
 
-/* Returns true if a write that no client observed could still explain a response. It could have
- * made a condition fail, or have produced an expected index that no other write accounts for. */
+/* Returns true if a write that no client observed might be needed to explain a response. Such a
+ * write could have made a condition fail. It could also have produced an index that a CAS expects
+ * and that no other write produced. */
 static bool linear_unseen_matters(const struct linear_key *key)
 {
     for (size_t i = 0; i < key->count; i++) {
@@ -266,7 +268,8 @@ struct linear_state {
     uint64_t value;
     uint64_t index; /* 0 if unknown */
     uint64_t floor; /* highest index known so far; later changes must exceed it */
-    uint64_t open;  /* 1 if the last ordered operation is open and nothing depends on it yet */
+    /* 1 if the last ordered operation has no response and nothing depends on it yet */
+    uint64_t open;
 };
 
 /* Returns true if the key could have `index`. An unknown index can be any value above `floor`. */
@@ -360,7 +363,7 @@ static bool linear_delete_cas(const struct linear_operation *operation,
 }
 
 /* Returns true if the operation could have happened in `state`, and stores the resulting state in
- * `*after`. An open operation must also have an effect. */
+ * `*after`. An open operation (one without a response) qualifies only if it has an effect. */
 static bool linear_apply(const struct linear_operation *operation, const struct linear_state *state,
                          struct linear_state *after)
 {
@@ -384,8 +387,8 @@ static bool linear_apply(const struct linear_operation *operation, const struct 
 
 /* --- the search --- */
 
-/* A search node consists of a struct linear_state followed by one bit per operation, which is set
- * once the operation is ordered. */
+/* A search node consists of a struct linear_state followed by one bit per operation. The bit is set
+ * once the search has placed that operation in the order. */
 enum { STATE_WORDS = sizeof(struct linear_state) / sizeof(uint64_t) };
 
 struct linear_search {
@@ -496,9 +499,9 @@ static bool linear_is_unconditional(const struct linear_operation *operation)
     return operation->call.kind == SIM_LINEAR_WRITE || operation->call.kind == SIM_LINEAR_DELETE;
 }
 
-/* Orders all operations that change nothing, directly in `node`, and then pushes a new node for
- * each operation that could come next. Open operations are pushed first and thus explored last,
- * because most of them are not needed. */
+/* Expands a search node. Operations that change nothing are added to the order in `node` itself.
+ * Then a new node is pushed for each operation that could come next. Open operations are pushed
+ * first and thus explored last, because most of them are not needed. */
 static void linear_expand(struct linear_search *search, uint64_t *node)
 {
     const struct linear_key *key = search->key;
@@ -514,7 +517,8 @@ static void linear_expand(struct linear_search *search, uint64_t *node)
     while (again) {
         again = false;
         first_end = LINEAR_OPEN;
-        /* An operation cannot come next if it started after another unordered one ended. */
+        /* An operation cannot come next if it started after the end of an operation that is not in
+         * the order yet. */
         for (count = 0; count < key->count && key->operations[count].start < first_end; count++) {
             const struct linear_operation *operation = &key->operations[count];
             if (linear_taken(node, count)) {

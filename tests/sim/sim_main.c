@@ -207,7 +207,8 @@ static void run_share(const struct arguments *arguments, uint64_t job, double be
     }
 }
 
-/* Runs the seeds in worker processes. Returns false if one failed; it has printed the reason. */
+/* Runs the seeds in worker processes. Returns false if a worker failed. That worker has already
+ * printed the reason. */
 static bool run_processes(const struct arguments *arguments, double begin, struct share *shares)
 {
     pid_t children[SIM_JOBS_MAX];

@@ -1,5 +1,5 @@
-/* Simulates a server that drives its Raft core as raft.h requires, on a disk model that may lose
- * unsynced writes. In full mode, this model is the reference for the real log. */
+/* Simulates one server, which drives its Raft core as raft.h requires. The server's disk is a model
+ * that may lose unsynced writes. In full mode, the real log is compared with this model. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -20,8 +20,8 @@ static void sim_log_append(struct sim_log *log, const struct sim_entry *entry)
     log->entries[log->count++] = *entry;
 }
 
-/* Replaces the log with the committed entries up to `index`, which is what a snapshot
- * represents. */
+/* Replaces the log with the committed entries up to `index`. These entries stand in for a snapshot
+ * at that index. */
 static void sim_log_restart(const struct sim *sim, struct sim_log *log, raft_index index)
 {
     log->count = 0;
@@ -252,7 +252,8 @@ void sim_node_init(struct sim *sim, size_t node)
     if (sim->full != NULL) {
         sim_disk_init(sim, &sim->full->files[node], sim_random(sim));
         sim_disk_init(sim, &sim->full->snapshot_files[node],
-                      ~sim->full->files[node].random); /* Any other seed would do. */
+                      /* The seed only has to differ from that of the log's disk. */
+                      ~sim->full->files[node].random);
         sim->full->snapshot_files[node].garbles = true;
         sim_state_wipe(sim, node);
     }
@@ -278,7 +279,8 @@ void sim_node_deinit(struct sim *sim, size_t node)
     }
 }
 
-/* Computes the runs of terms that recovery would find in the log. Returns their number. */
+/* Computes the runs of consecutive entries with the same term, as recovery would find them in the
+ * log. Returns the number of runs. */
 static size_t sim_node_runs(const struct sim_disk *disk, struct raft_term_run *runs)
 {
     const struct sim_log *log = &disk->log;
@@ -316,8 +318,8 @@ bool sim_node_configuration(const struct sim *sim, const struct sim_log *log, ra
     return true;
 }
 
-/* If the log ends before the snapshot or conflicts with it, it is reset to begin after the
- * snapshot. */
+/* If the log ends before the snapshot or conflicts with the snapshot, the log is reset to begin
+ * after the snapshot. */
 void sim_node_recover(const struct sim *sim, struct sim_node *server)
 {
     struct sim_disk *disk = &server->disk;
@@ -557,8 +559,8 @@ void sim_node_step(struct sim *sim, size_t node, struct raft_event *event)
 
 /* --- snapshots --- */
 
-/* Returns the core's configuration at `index` after checking it against the log, or NULL if the
- * core no longer knows it. */
+/* Returns the configuration that the Raft core has for `index`, after checking it against the log.
+ * Returns NULL if the core no longer knows that configuration. */
 static const struct raft_configuration *sim_node_configuration_at(struct sim *sim, size_t node,
                                                                   raft_index index)
 {
@@ -676,8 +678,8 @@ static bool sim_node_receive(struct sim *sim, const struct sim_event *event)
     return false;
 }
 
-/* Records a received snapshot. As in server/replica/replica_snapshot.c, it stays on disk even if
- * the core does not want it. */
+/* Records a received snapshot. As in server/replica/replica_snapshot.c, the snapshot stays on disk
+ * even if the Raft core does not install it. */
 static void sim_node_received(struct sim *sim, const struct sim_event *event)
 {
     struct sim_disk *disk = &sim->nodes[event->node].disk;

@@ -59,7 +59,8 @@ void sim_parameters_draw(struct sim *sim)
     parameters->disk_slow_ms = sim_between(sim, 20, 4 * (uint64_t)parameters->election_ms);
     parameters->fault_interval_ms = sim_between(sim, 50, 5 * (uint64_t)parameters->election_ms);
     for (size_t i = 0; i < SIM_FAULT_SPACE; i++) {
-        /* Disable some faults in each run, so that each fault is also tested in isolation. */
+        /* Disable some kinds of fault in each run, so that each kind is also tested without the
+         * others. */
         parameters->fault_weights[i] =
             (unsigned)(sim_chance(sim, 6500) ? sim_between(sim, 1, 10) : 0);
         if (i >= SIM_FAULT_MACHINE && !sim->options.full) {

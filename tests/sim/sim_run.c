@@ -80,8 +80,8 @@ static void sim_propose_elsewhere(struct sim *sim, size_t node)
 
 /* --- the run --- */
 
-/* Returns true if the event must wait because its server is paused, as it would in a socket buffer
- * or completion queue. */
+/* Returns true if the event must wait because its server is paused. A real event would wait in a
+ * socket buffer or completion queue. */
 static bool sim_waits(const struct sim *sim, const struct sim_event *event)
 {
     const struct sim_node *server = &sim->nodes[event->node];
@@ -337,9 +337,9 @@ static raft_term sim_highest_term(const struct sim *sim)
     return highest;
 }
 
-/* Returns the arrival time of the last message in flight whose term is higher than any server's.
- * Such a message exists if a server rejected a pre-vote and crashed before its term was durable. It
- * legitimately deposes the leader once more. */
+/* Finds the messages in flight whose term is higher than that of any server, and returns the time
+ * at which the last one arrives. Such a message exists if a server rejected a pre-vote and then
+ * crashed before its term was durable. The message legitimately deposes the leader once more. */
 static uint64_t sim_ghosts_until_ms(const struct sim *sim)
 {
     const raft_term highest = sim_highest_term(sim);

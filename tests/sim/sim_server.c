@@ -1,6 +1,6 @@
-/* Models how server/replica handles requests. A write is appended to the leader's log and completes
- * when the receiving server applies it. A read waits until the receiving server has applied the
- * commit index that the leader reported for it. */
+/* Models how server/replica handles requests. A write is appended to the leader's log, and
+ * completes when the client's server has applied it. For a read, the leader reports its commit
+ * index. The read waits until the client's server has applied that index. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -106,7 +106,7 @@ static void server_answer(struct sim *sim, uint64_t op_number)
     sim_client_done(sim, op_number, SIM_OUTCOME_DONE, &answer);
 }
 
-/* Performs a renewal on the leader once its state is up to date. */
+/* Renews a session on the leader, once the leader's state is up to date. */
 static void server_touch(struct sim *sim, size_t node, uint64_t op_number)
 {
     struct sim_op *op = &sim->full->ops[op_number];

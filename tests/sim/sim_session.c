@@ -1,6 +1,6 @@
 /* Models the leader's session handling in server/replica/replica_session.c. The leader proposes the
- * term's first command, starts all TTL timers once it has applied the entries of earlier terms,
- * ends expired sessions and handles renewals. */
+ * first command of its term. It starts all TTL timers once it has applied the entries of earlier
+ * terms. From then on, it ends expired sessions and handles renewals. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -145,9 +145,9 @@ void sim_session_turn(struct sim *sim, size_t node)
         server->seen_ms = 0;
     }
     server->in_turn = false;
-    /* Recompute the wake-up, because the timers may have changed. Wake up at least every
-     * election_ms / 2, so that a sole leader, which sends no heartbeats, does not mistake idleness
-     * for a pause. */
+    /* Recompute the wake-up time, because the timers may have changed. Wake up at least every
+     * election_ms / 2. The leader of a single-server cluster sends no heartbeats, and would
+     * otherwise mistake idle time for a process pause. */
     uint64_t due_ms = UINT64_MAX;
     if (session_timers_run(sim, node)) {
         const uint64_t look_ms = session_now(sim, node) + sim->parameters.election_ms / 2;

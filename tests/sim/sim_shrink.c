@@ -17,7 +17,8 @@ enum {
     SIM_SHRINK_RUNS_MAX = 1000,
     /* Time limit for one attempt. */
     SIM_SHRINK_SECONDS_MAX = 60,
-    /* Fault numbers beyond those of the original run that every attempt omits. */
+    /* An attempt may reach more faults than the original run did. Every attempt omits this many of
+     * those extra fault numbers. */
     SIM_SHRINK_LATER_MAX = 65536
 };
 
@@ -69,8 +70,8 @@ static void shrink_try(const struct sim_options *options)
     }
 }
 
-/* Tries to omit the first `count` faults in groups of `chunk`, and keeps each omission after which
- * the run still fails with `failed`. Returns the number of newly omitted faults. */
+/* Tries to omit the first `count` faults, in groups of `chunk`. A group stays omitted if the run
+ * still fails with the message `failed`. Returns the number of newly omitted faults. */
 static size_t shrink_pass(struct sim_options *options, bool *left_out, size_t count, size_t chunk,
                           const char *failed, size_t *runs)
 {

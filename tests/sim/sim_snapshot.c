@@ -1,6 +1,6 @@
-/* Runs the real snapshot code (server/snapshot) on simulated files. The model is the index of the
- * newest snapshot that was reported durable. At every start, that snapshot or a newer one must
- * exist and be intact. Snapshot faults use a separate random generator. */
+/* Runs the real snapshot code (server/snapshot) on simulated files. The disk model records the
+ * index of the newest snapshot that was reported durable. At every start, that snapshot or a newer
+ * one must exist and be intact. Snapshot faults use a separate random generator. */
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -13,7 +13,8 @@ enum {
     SIM_SNAPSHOT_CRASH_STEPS = 20, /* maximum file changes before a crash while writing */
     SIM_RECEIVE_CRASH_STEPS = 7,   /* maximum file changes before a crash while receiving */
     SIM_RECEIVE_PIECES = 4,
-    /* File changes up to the rename (chunks, sync, rename), without the directory sync. */
+    /* The number of file changes needed to receive a snapshot: the chunks, a sync and the rename.
+     * The final directory sync is not counted. */
     SIM_RECEIVE_RENAMED = SIM_RECEIVE_PIECES + 2,
 };
 
@@ -81,7 +82,8 @@ static void snapshot_read(struct sim *sim, size_t node, struct sim_snapshot *sna
     snapshot_file_close(&file);
 }
 
-/* Checks that a complete snapshot on this server equals all others with the same index. */
+/* Checks that a complete snapshot on this server equals all other servers' snapshots of the same
+ * index. */
 static void snapshot_seen(struct sim *sim, size_t node, const struct snapshot_meta *meta)
 {
     struct sim_snapshot *snapshot = snapshot_find(sim, meta->index);
@@ -111,7 +113,7 @@ void sim_snapshot_close(struct sim *sim, size_t node)
     server->snapshots = NULL;
 }
 
-/* Mirrors the startup sequence in server/replica/replica_open.c. */
+/* Follows the startup sequence in server/replica/replica_open.c. */
 void sim_snapshot_open(struct sim *sim, size_t node)
 {
     struct sim_server *server = &sim->full->servers[node];
@@ -185,7 +187,7 @@ bool sim_snapshot_begin(struct sim *sim, size_t node,
     return true;
 }
 
-/* Checks that an error is one that a full disk or a failed sync can cause. */
+/* Checks that the error can be explained by a full disk or a failed sync. */
 static void snapshot_excuse(struct sim *sim, size_t node, int rc, const struct errmsg *err)
 {
     sim_require(sim, rc == SNAPSHOT_EFULL || rc == SNAPSHOT_EIO, "server %zu: %s", node + 1,
@@ -252,7 +254,8 @@ static bool receive_from(struct sim *sim, size_t node, const struct sim_snapshot
         rc = snapshot_receive_finish(receive, &meta, &err);
     }
     if (rc == SNAPSHOT_ECORRUPT || rc == SNAPSHOT_EFORMAT) {
-        /* This is acceptable only if the transfer resumed from data that a crash corrupted. */
+        /* This error is acceptable only if the transfer resumed from data that a crash
+         * corrupted. */
         sim_require(sim, begin > 0, "server %zu: %s", node + 1, err.text);
         sim->stats.snapshots_refused++;
         return false;

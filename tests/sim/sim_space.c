@@ -1,7 +1,7 @@
-/* Models servers with a full disk. As in server/replica/replica_space.c, such a leader rejects
- * writes and transfers leadership to a server that has space. Unlike real servers, it knows the
- * others' disk state without delay. Some runs end by keeping the leader's disk full and checking
- * that the other servers make progress. */
+/* Models servers with a full disk. As in server/replica/replica_space.c, a leader with a full disk
+ * rejects writes and transfers leadership to a server that has space. Unlike a real leader, it
+ * knows the state of the other servers' disks without delay. Some runs end by keeping the leader's
+ * disk full and checking that the other servers make progress. */
 
 #include <inttypes.h>
 
@@ -28,7 +28,7 @@ void sim_space_turn(struct sim *sim, size_t node)
     sim->stats.handed_over += raft_transfer_target(sim->nodes[node].raft) != 0 ? 1 : 0;
 }
 
-/* Returns true if the voters still form a quorum without one of them. */
+/* Returns true if the cluster still has a quorum after losing one voter. */
 static bool space_is_spare(const struct raft_configuration *configuration)
 {
     size_t voters = 0;
@@ -39,8 +39,8 @@ static bool space_is_spare(const struct raft_configuration *configuration)
     return voters >= 3;
 }
 
-/* Waits for a limited time until the log reports a full disk, and returns true if it did. The
- * simulator cannot tell how much preallocated space the log has left. */
+/* Waits until the log reports a full disk, and returns false on a timeout. The wait is limited
+ * because the simulator cannot tell how much preallocated space the log has left. */
 static bool space_wait_until_full(struct sim *sim, size_t node)
 {
     const uint64_t election_ms = sim->parameters.election_ms;

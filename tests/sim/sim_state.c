@@ -84,7 +84,7 @@ void sim_state_replaced(struct sim *sim, size_t node)
     sim_server_applied(sim, node);
 }
 
-/* Mirrors the startup sequence in server/replica/replica_open.c. */
+/* Follows the startup sequence in server/replica/replica_open.c. */
 void sim_state_open(struct sim *sim, size_t node, const struct raft_state *state)
 {
     struct sim_server *server = &sim->full->servers[node];

@@ -67,8 +67,9 @@ static struct raft_entry wal_expected(const struct sim *sim, size_t node, raft_i
     return expected;
 }
 
-/* A corrupt entry must produce an error, never wrong data. A real server stops on that error. The
- * simulated one finishes the current step with the model's entry and stops right after it. */
+/* Reading a corrupt entry must produce an error, never wrong data. A real server stops on that
+ * error. A simulated server finishes the current step with the entry from the disk model, and then
+ * stops. */
 struct raft_entry sim_wal_entry(struct sim *sim, size_t node, raft_index index)
 {
     struct sim_server *server = &sim->full->servers[node];
@@ -151,7 +152,8 @@ static void wal_match(struct sim *sim, size_t node, const struct raft_state *sta
     }
 }
 
-/* If the disk is full, schedules another start for when it has space again and returns true. */
+/* Returns true if the disk is full. In that case, also schedules another start of the server for
+ * the time when the disk has space again. */
 static bool wal_lacks_space(struct sim *sim, size_t node)
 {
     if (sim->full->files[node].full_until_ms <= sim->now_ms || sim->healed) {
@@ -299,7 +301,8 @@ void sim_wal_write(struct sim *sim, size_t node, const struct raft_update *updat
                 wal_strerror(rc));
 }
 
-/* Schedules a wake-up for the idle log's next timed task, such as its closing mark. */
+/* Schedules a wake-up for the next timed task of an idle log, such as writing the mark that shows
+ * that the last batch was synced. */
 static void wal_plan_mark(struct sim *sim, size_t node)
 {
     struct sim_server *server = &sim->full->servers[node];
@@ -356,7 +359,7 @@ void sim_wal_crash(struct sim *sim, size_t node, bool machine)
         /* Let the writer make a few more file changes before the crash. */
         files->frozen = true;
         files->steps_left = sim_chance(sim, 4000)
-                                ? 1 /* Usually this is a write without its sync. */
+                                ? 1 /* A single change is usually a write without its sync. */
                                 : (unsigned)sim_between(sim, 0, SIM_WAL_CRASH_STEPS);
         while (!server->wal_failed && wal_step(server->wal)) {
         }

@@ -72,9 +72,9 @@ struct gossip_member {
     enum gossip_status status;
     uint32_t incarnation;
     uint64_t changed_us; /* time of the last change of status */
-    /* True if the member is suspected or failed and has not responded for 2.5 s to our own pings
-     * over UDP and TCP. This gives first-hand evidence, because other members' reports may be
-     * wrong. Only set when gossip_options.observe is true. */
+    /* True if the member is suspected or failed, and has also not responded to our own UDP and TCP
+     * pings for 2.5 s. Unlike the reports of other members, which may be wrong, this is a
+     * first-hand observation. It is set only if gossip_options.observe is true. */
     bool silent;
 };
 
@@ -90,8 +90,8 @@ enum gossip_event_type {
     GOSSIP_EVENT_REFUSED,
     /* A user event with `name`, `payload` and `ltime` has arrived. Each is reported once. */
     GOSSIP_EVENT_USER,
-    /* The member `name` has responded with `payload` to the gossip_query() identified by `ltime`.
-     * Each member's response is reported once. */
+    /* The member `name` has responded to a query with `payload`. `ltime` is the value that
+     * gossip_query() returned for that query. Each member's response is reported once. */
     GOSSIP_EVENT_RESPONSE,
     GOSSIP_EVENT_KEYRING, /* The keyring has changed. The caller should persist gossip_keyring(). */
     GOSSIP_EVENT_GONE,    /* gossip_leave() has finished, and the process may exit. */
@@ -146,9 +146,9 @@ struct gossip_tag {
 struct gossip_options {
     struct slice name;
     struct gossip_address address; /* address at which others reach this member */
-    /* Consul requires the tags role, dc, segment, id, vsn, vsn_min, vsn_max and build, and also
-     * port for servers. The core refuses a node that has a different dc or segment, or the same id
-     * as this member. */
+    /* Consul requires the tags role, dc, segment, id, vsn, vsn_min, vsn_max and build. Servers also
+     * need the tag port. The gossip core refuses a node whose dc or segment differs from this
+     * member's, or whose id equals this member's. */
     const struct gossip_tag *tags;
     size_t tag_count;
     struct gossip_timing timing;
@@ -228,10 +228,10 @@ bool gossip_fire(struct gossip *gossip, uint64_t now_us, struct slice name, stru
 /* Returns the Lamport time of the next user event, based on the events that this member has
  * seen. */
 uint64_t gossip_event_clock(const struct gossip *gossip);
-/* Sends a query to all members, including this one. Returns the query's Lamport time, which
- * identifies its responses in GOSSIP_EVENT_RESPONSE. `timeout_ms` tells the members how long they
- * have to respond. Each member also relays its response through `relay_factor` other members, at
- * most 5. */
+/* Sends a query to all members, including this one. Returns the query's Lamport time. Each
+ * GOSSIP_EVENT_RESPONSE for this query carries that time in `ltime`. `timeout_ms` tells the members
+ * how long they have to respond. Each member also relays its response through `relay_factor` other
+ * members, at most 5. */
 uint64_t gossip_query(struct gossip *gossip, uint64_t now_us, struct slice name,
                       struct slice payload, uint32_t timeout_ms, uint32_t relay_factor);
 

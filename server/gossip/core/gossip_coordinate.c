@@ -1,5 +1,6 @@
-/* Maintains this member's network coordinate (Vivaldi, with Serf's parameters). The round-trip time
- * of each ack moves the coordinate towards or away from the sender's. All values are in seconds. */
+/* Maintains this member's network coordinate (Vivaldi, with Serf's parameters). Each ack yields a
+ * round-trip time, which moves this member's coordinate towards or away from that of the ack's
+ * sender. All values are in seconds. */
 
 #include <math.h>
 
@@ -13,7 +14,8 @@ static const double HEIGHT_MIN = 10e-6;
 /* Round-trip times longer than this many seconds are ignored. */
 static const double ROUND_TRIP_MAX = 10;
 static const double TUNING = 0.25; /* how much one sample changes the error and the position */
-static const double GRAVITY = 150; /* The pull towards the origin is small within this distance. */
+/* Coordinates are pulled towards the origin. Within this distance, the pull is weak. */
+static const double GRAVITY = 150;
 
 void gossip_coordinate_init(struct gossip_coordinate *coordinate)
 {

@@ -24,22 +24,24 @@ enum {
     MS = 1000, /* microseconds per millisecond */
     SECOND = 1000 * MS,
     HEALTH_MAX = 7, /* Worst value of Lifeguard's local health score. */
-    /* Maximum number of confirmations that shorten a suspicion. */
+    /* A suspicion times out sooner if other members confirm it. At most this many confirmations
+     * count. */
     CONFIRMATIONS_MAX = 2,
     UNKNOWN_MAX = 4096, /* Maximum number of members of which only the name is known. */
     REFUSED_MAX = 16,   /* Maximum number of refused nodes reported per minute. */
     RELAYS_MAX = 256,   /* Maximum number of concurrent indirect pings made for other members. */
     /* Number of user events, and separately of queries, remembered to detect duplicates. */
     RECENT_MAX = 512,
-    /* Maximum number of transmissions of one broadcast. It exceeds 4 x log10(members) for any
-     * pool. */
+    /* Maximum number of transmissions of one broadcast. The normal count, 4 x log10(members), is
+     * below this limit for every pool size. */
     TRANSMITS_MAX = 64,
     QUEUE_MAX = 16384, /* Maximum number of queued broadcasts. */
-    /* Size in bytes up to which a datagram is filled, including encryption. It fits into an
-     * Ethernet frame. */
+    /* A datagram is filled up to this many bytes, including the encryption overhead. A datagram of
+     * this size fits into an Ethernet frame. */
     PACKET_ROOM = 1400,
     PART_BYTES = 2, /* overhead of each part of a compound message */
-    /* Maximum number of parts in a compound message. memberlist 0.2 misreads more. */
+    /* Maximum number of parts in a compound message. memberlist 0.2 misreads messages with more
+     * parts. */
     PARTS_MAX = 127,
 };
 
@@ -56,13 +58,14 @@ enum state {
     STATE_UNKNOWN,
 };
 
-/* A suspicion that a member has failed. The more members confirm it, the sooner the member is
- * declared dead (Lifeguard). */
+/* A suspicion that a member has failed. The more other members confirm the suspicion, the sooner
+ * the suspected member is declared dead (Lifeguard). */
 struct suspicion {
     uint64_t start_us;
     uint64_t due_us;
-    uint32_t wanted; /* number of confirmations that reduce the timeout to its minimum */
-    uint32_t count;  /* number of entries in `reporters` */
+    /* The timeout reaches its minimum once this many other members have confirmed the suspicion. */
+    uint32_t wanted;
+    uint32_t count; /* number of entries in `reporters` */
     /* Hashes of the names of the members that reported the suspicion. The first report does not
      * count as a confirmation. */
     uint64_t reporters[1 + CONFIRMATIONS_MAX];
@@ -99,8 +102,8 @@ enum topic { TOPIC_MEMBER, TOPIC_INTENT, TOPIC_QUERY, TOPIC_EVENT, TOPICS };
 
 struct broadcast {
     TAILQ_ENTRY(broadcast) entry;
-    /* Optional pointer that refers to this broadcast. It is set to NULL when the broadcast is
-     * freed. */
+    /* The address of a pointer to this broadcast, or NULL. When the broadcast is freed, `*owner` is
+     * set to NULL. */
     struct broadcast **owner;
     enum topic topic;
     uint32_t sent; /* number of transmissions so far */
@@ -196,8 +199,8 @@ struct gossip {
     struct broadcasts queue[TOPICS][TRANSMITS_MAX];
     size_t queue_count;
     uint64_t spread_us; /* when the gossip timer last sent broadcasts */
-    /* Set while this member is alone and merges a push/pull. The rest of the pool already has that
-     * state, so it is not broadcast again. */
+    /* Set while this member knows no other member and is merging a push/pull. The rest of the pool
+     * already has the merged state, so this member does not broadcast it. */
     bool newcomer;
     struct outgoing out;
     struct buffer scratch; /* temporary buffer for encoding one message */
@@ -212,7 +215,8 @@ struct gossip {
     uint32_t grown;    /* number of new members since grown_us */
     bool sealed;       /* The message being processed was encrypted with a key in our keyring. */
 
-    bool claimed;    /* This member has already defended its name against another address. */
+    /* This member has already refuted a claim to its name by a node at another address. */
+    bool claimed;
     uint32_t health; /* Lifeguard's local health score; 0 means healthy */
     uint32_t number; /* sequence number of the last ping */
     size_t probe_next;
@@ -224,7 +228,7 @@ struct gossip {
     struct broadcast *own_intent; /* this member's queued join or leave intent, or NULL */
     uint64_t clock, event_clock, query_clock; /* Lamport clocks */
     struct recents events, queries;
-    /* This node has been a member before, so it delivers any user events that it missed. */
+    /* This node was a member before its restart, so it delivers any user events that it missed. */
     bool knows_events;
     uint64_t query_salt;
     uint64_t heard_us;    /* when a message last arrived from any sender */
@@ -232,7 +236,9 @@ struct gossip {
     uint32_t syncs;
     uint64_t synced_us; /* when this member last started a push/pull */
     uint32_t came;      /* number of members that have joined since synced_us */
-    uint32_t newcomers; /* number of unknown suspected members in the push/pull being merged */
+    /* number of members in the current push/pull that are listed as suspected and are unknown to
+     * this node */
+    uint32_t newcomers;
 
     struct gossip_coordinate coordinate;
     double adjustments[20];
@@ -253,7 +259,7 @@ struct slice gossip_address_ip(const struct gossip_address *address);
 /* gossip_packet.c */
 /* Adds a message to the datagram that the next gossip_send() sends. */
 void gossip_put(struct gossip *gossip, enum message_type type, const struct message *message);
-/* The same for an encoded Serf message. */
+/* Like gossip_put(), but for a Serf message that is already encoded. */
 void gossip_put_serf(struct gossip *gossip, struct slice message);
 /* Sends the assembled datagram. If `news` is set, queued broadcasts fill the remaining space.
  * `news` must be false if the recipient may not be a member. Otherwise a small request with a
@@ -284,8 +290,8 @@ void gossip_member_shuffle(struct gossip *gossip);
 void gossip_table_deinit(struct gossip *gossip);
 
 /* gossip_queue.c */
-/* Queues `bytes` for broadcast to all members. If `owner` is not NULL, the new broadcast replaces
- * the one in `*owner`, and `*owner` refers to the new one for as long as it is queued. */
+/* Queues `bytes` for broadcast to all members. If `owner` is not NULL, any broadcast in `*owner` is
+ * dropped. `*owner` then points to the new broadcast for as long as that broadcast is queued. */
 void gossip_spread(struct gossip *gossip, enum topic topic, struct slice bytes,
                    struct broadcast **owner);
 void gossip_spread_message(struct gossip *gossip, enum topic topic, enum message_type type,
@@ -301,7 +307,8 @@ void gossip_queue_clear(struct gossip *gossip);
  * refute it. */
 void gossip_ask(struct gossip *gossip, const struct message *about, const struct gossip_address *to,
                 uint32_t number);
-/* Pings a member. If the member is suspected, dead or leaving, the same datagram tells it so. */
+/* Pings a member. If this node considers the member suspected, dead or leaving, the datagram also
+ * informs the member of that. */
 void gossip_ask_member(struct gossip *gossip, const struct gossip_peer *member, uint32_t number);
 void gossip_ask_stream(struct gossip *gossip, const struct gossip_peer *member, uint32_t number);
 void gossip_probe_tick(struct gossip *gossip);
@@ -320,15 +327,15 @@ void gossip_observe_tick(struct gossip *gossip);
 /* Handles an ack that does not belong to a regular probe. */
 void gossip_reach_ack(struct gossip *gossip, uint32_t number);
 void gossip_reconnect_tick(struct gossip *gossip);
-/* Starts pinging random members until any message arrives. It is called when nothing at all was
- * received during a probe. */
+/* Starts pinging random members, and keeps doing so until any message arrives. Called when this
+ * node received nothing at all during a probe. */
 void gossip_seek(struct gossip *gossip);
 void gossip_seek_tick(struct gossip *gossip);
 /* Records that a message has arrived. Call it before processing each message. */
 void gossip_heard(struct gossip *gossip);
 bool gossip_is_alone(const struct gossip *gossip);
-/* Returns whether this node declared the member dead while it was itself cut off. Such a decision
- * is probably wrong and must not be passed on. */
+/* Returns whether this node declared the member dead while this node itself was cut off from the
+ * network. Such a decision is probably wrong and must not be passed on. */
 bool gossip_is_mistaken(const struct gossip *gossip, const struct gossip_peer *member);
 
 /* gossip_state.c */
@@ -341,8 +348,8 @@ void gossip_refuse(struct gossip *gossip, struct slice name, const struct gossip
  * returns the reason. */
 const char *gossip_refusal(struct gossip *gossip, const struct message *alive);
 void gossip_hear_alive(struct gossip *gossip, const struct message *alive);
-/* Marks a member as alive again after this node wrongly suspected it or declared it dead. Nothing
- * is broadcast. */
+/* Marks a member as alive again after this node wrongly considered it suspected or dead. Nothing is
+ * broadcast. */
 void gossip_member_revive(struct gossip *gossip, struct gossip_peer *member);
 void gossip_hear_suspect(struct gossip *gossip, const struct message *suspect);
 void gossip_hear_dead(struct gossip *gossip, const struct message *dead);
@@ -368,13 +375,14 @@ void gossip_sync_missed(struct gossip *gossip);
 
 /* gossip_serf.c */
 void gossip_hear_serf(struct gossip *gossip, struct slice message);
-/* Broadcasts an intent for `member`. `type` is MESSAGE_JOIN or MESSAGE_LEAVE. */
+/* Broadcasts a Serf intent, which announces that `member` joins or leaves. `type` is MESSAGE_JOIN
+ * or MESSAGE_LEAVE. */
 void gossip_intend(struct gossip *gossip, enum message_type type, struct gossip_peer *member,
                    bool prune);
 void gossip_state_write(const struct gossip *gossip, struct buffer *out);
 void gossip_state_merge(struct gossip *gossip, struct slice state, bool join);
-/* Records a user event or query. Returns false if it was already seen, if it is too old to tell, or
- * if memory runs out. */
+/* Records a user event or query. Returns false if it has been seen before, or is so old that a
+ * duplicate could not be detected. Also returns false if memory runs out. */
 bool gossip_recent_add(struct recents *recents, uint64_t ltime, uint64_t hash, struct slice bytes);
 void gossip_recent_deinit(struct recents *recents);
 /* Advances a Lamport clock past `ltime`. Returns false if `ltime` is so far ahead that it must be
@@ -393,7 +401,8 @@ void gossip_hear_relay(struct gossip *gossip, const struct message *relay, struc
 void gossip_coordinate_init(struct gossip_coordinate *coordinate);
 void gossip_coordinate_write(const struct gossip_coordinate *coordinate, struct buffer *out);
 bool gossip_coordinate_read(struct slice payload, struct gossip_coordinate *out);
-/* Updates this node's coordinate from an ack of `member` that took `round_trip_us`. */
+/* Updates this node's coordinate after an ack from `member`. `round_trip_us` is the measured
+ * round-trip time, and `other` is the member's coordinate. */
 void gossip_coordinate_learn(struct gossip *gossip, struct gossip_peer *member,
                              const struct gossip_coordinate *other, uint64_t round_trip_us);
 

@@ -214,7 +214,8 @@ bool message_read(struct reader *reader, struct message *message)
             (void)pack_read_encoded(reader);
         }
     }
-    /* Reject the highest incarnation, because refuting it would require a higher one. */
+    /* Reject the highest possible incarnation number. A member could never refute such a message,
+     * because that requires a higher number. */
     reader->failed |= message->incarnation == UINT32_MAX;
     return !reader->failed;
 }

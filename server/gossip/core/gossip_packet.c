@@ -1,6 +1,6 @@
 /* Unwraps received datagrams and assembles outgoing ones. From the outside in, a datagram can have
- * these layers: encryption, checksum, compression and a compound of several messages. Checksums and
- * compression are optional for a sender, so we accept them but do not send them. */
+ * these layers: encryption, a checksum, compression, and a compound message that holds several
+ * messages. Checksums and compression are optional for a sender. We accept both but use neither. */
 
 #include <assert.h>
 #include <zlib.h>

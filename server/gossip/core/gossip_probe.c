@@ -1,6 +1,6 @@
-/* Failure detection (SWIM 3.1). This member pings one other member per probe interval. If no ack
- * arrives, it asks three members to ping the target on its behalf and also tries TCP. If all of
- * these attempts fail, the target becomes suspected. */
+/* Failure detection (SWIM 3.1). In each probe interval, this member pings one other member, the
+ * target. If no ack arrives, this member asks three others to ping the target, and also tries TCP.
+ * If all of these attempts fail, the target becomes suspected. */
 
 #include "server/gossip/core/gossip_internal.h"
 
@@ -40,8 +40,8 @@ static void put_suspicion(struct gossip *gossip, const struct message *about)
     gossip_put(gossip, MESSAGE_SUSPECT, &suspect);
 }
 
-/* If the member is suspected, dead or leaving, says so in the datagram that is about to be sent to
- * it. The member can then refute the claim immediately (Lifeguard 4.3). */
+/* If this node considers the member suspected, dead or leaving, adds that claim to the datagram for
+ * the member. The member can then refute the claim immediately (Lifeguard 4.3). */
 static void put_doubts(struct gossip *gossip, const struct gossip_peer *member)
 {
     const struct message about = gossip_message_about(member);
@@ -138,7 +138,8 @@ static void probe_ask_others(struct gossip *gossip)
         gossip_put(gossip, MESSAGE_INDIRECT_PING, &ping);
         gossip_send(gossip, &helpers[i]->shown.address, true);
     }
-    /* A member with a poor health score waits longer before it suspects another member. */
+    /* If this node's own Lifeguard health score is poor, it waits longer before it suspects another
+     * member. */
     gossip_wake(gossip, TIMER_PROBE,
                 probe->sent_us +
                     (gossip->health + 1) * (uint64_t)MS * gossip->timing.probe_interval_ms);
@@ -157,8 +158,8 @@ static void probe_fail(struct gossip *gossip)
     if (gossip->heard_us < probe->sent_us) {
         gossip_seek(gossip);
     }
-    /* A nack proves that we can reach the helper that sent it. Each missing nack suggests that the
-     * problem is on our side, so it worsens our health score. */
+    /* Each member that we asked for an indirect ping should have sent a nack. A missing nack
+     * suggests that the problem is on our side, so it worsens our health score. */
     gossip_health_change(gossip,
                          probe->nacks_wanted == 0 ? 1 : (int)(probe->nacks_wanted - probe->nacks));
     gossip_hear_suspect(gossip, &suspect);
@@ -238,7 +239,8 @@ void gossip_hear_ping(struct gossip *gossip, const struct gossip_address *from,
     if (asker != NULL && asker->state != STATE_UNKNOWN) {
         put_doubts(gossip, asker);
     } else if (ping->source_node.size > 0) {
-        gossip_sync_missed(gossip); /* The sender has joined and we missed the broadcast. */
+        /* The sender is unknown, so we must have missed the broadcast about its join. */
+        gossip_sync_missed(gossip);
     }
     gossip_send(gossip, &source, gossip_member_is_at(gossip, ping->source_node, &source));
 }
@@ -261,7 +263,8 @@ void gossip_hear_indirect_ping(struct gossip *gossip, const struct gossip_addres
         .asker_number = ping->seq_no,
         .asker = source_of(ping, from),
         /* The requester sends the indirect ping after one probe timeout and gives up after two. Our
-         * nack must arrive before then, or the requester will consider itself unhealthy. */
+         * nack must arrive before the requester gives up. Otherwise the requester considers itself
+         * unhealthy. */
         .due_us = gossip->now_us + gossip->timing.probe_timeout_ms * (uint64_t)MS * 4 / 5,
         .nack = ping->nack,
     };

@@ -1,7 +1,7 @@
-/* Serf queries, which go to all members. We respond to the two kinds that Consul needs. `consul
- * keyring` uses key queries to list and change the keys. A Consul client that sees another host
- * with its name sends a conflict query, and leaves the pool unless most members respond with the
- * client's own address. */
+/* Serf queries, which go to all members. We respond to the two kinds that Consul needs:
+ * - Key queries, with which `consul keyring` lists and changes the gossip keys.
+ * - Conflict queries. A Consul client sends one when another host uses the client's name. The
+ *   client leaves the pool unless most members respond with the client's own address. */
 
 #include <openssl/evp.h>
 
@@ -136,8 +136,8 @@ static void answer_keys(struct gossip *gossip, const struct message *query, stru
             continue;
         }
         if (gossip->keyring.count > 0 && !gossip->sealed) {
-            /* Unencrypted packets are accepted while a pool is being switched to encryption, but
-             * they must never be able to read or change the keys. */
+            /* Unencrypted packets are accepted while a pool is being switched to encryption.
+             * However, an unencrypted request must never read or change the keys. */
             answer_failure("the request was not encrypted", out);
         } else if (queries[i].change == NULL) {
             answer_list_keys(&gossip->keyring, out);
@@ -233,8 +233,9 @@ void gossip_hear_query(struct gossip *gossip, const struct message *query)
     buffer_deinit(&payload);
 }
 
-/* Records a response and returns whether it is the member's first to this query. Relaying can
- * deliver a response several times, so each member has one bit for each of the last 64 queries. */
+/* Records a member's response to a query, and returns false if it is a duplicate. Relaying can
+ * deliver a response several times. To detect that, we keep one bit per member for each of the last
+ * 64 queries. */
 static bool is_first_response(struct gossip_peer *member, uint64_t ltime)
 {
     if (ltime > member->response_ltime) {

@@ -9,15 +9,16 @@
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
-    /* A datagram counts as full after this many broadcasts did not fit into it. */
+    /* Stop filling a datagram after this many broadcasts were too large for its remaining space. */
     MISFITS_MAX = 16,
     NODES_MAX = 16, /* Upper limit of gossip_lan.gossip_nodes. */
     BURST_MAX = 8,  /* Maximum number of datagrams sent to one member in one gossip round. */
     /* A round sends one extra datagram per member for every BURST_NEWS queued broadcasts. */
     BURST_NEWS = 32,
-    /* While fewer than QUEUE_SHORT broadcasts are queued, each is sent SENT_MORE extra times, which
-     * costs little. In a pool of 300, some member misses 1 in 500 broadcasts at 12 transmissions,
-     * but only 1 in 25,000 at 16. */
+    /* While fewer than QUEUE_SHORT broadcasts are queued, each is sent SENT_MORE extra times. This
+     * costs little and makes losses much rarer. In a pool of 300 members, 1 in 500 broadcasts fails
+     * to reach every member if it is sent 12 times. If it is sent 16 times, only 1 in 25,000
+     * does. */
     QUEUE_SHORT = 16,
     SENT_MORE = 4,
     GATHER_MS = 5, /* delay that lets simultaneous broadcasts share a datagram */
@@ -50,7 +51,8 @@ void gossip_queue_drop(struct gossip *gossip, struct broadcast *broadcast)
     }
 }
 
-/* Drops the most often sent broadcast of the lowest-priority topic. */
+/* Drops one broadcast. It is taken from the topic with the lowest priority, and is the one that has
+ * been sent most often. */
 static void queue_drop_last(struct gossip *gossip)
 {
     for (size_t topic = TOPICS; topic > 0; topic--) {
@@ -87,7 +89,8 @@ void gossip_spread(struct gossip *gossip, enum topic topic, struct slice bytes,
     }
     struct broadcast *broadcast = malloc(sizeof(*broadcast) + bytes.size);
     if (broadcast == NULL) {
-        return; /* This is equivalent to packet loss, which the next push/pull repairs. */
+        /* Losing the broadcast is like losing a packet. The next push/pull repairs the loss. */
+        return;
     }
     *broadcast = (struct broadcast){.owner = owner, .topic = topic, .size = bytes.size};
     memcpy(broadcast->bytes, bytes.data, bytes.size);

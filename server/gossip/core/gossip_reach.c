@@ -6,12 +6,12 @@
 
 enum {
     FAILED_PING_MS = 1000,
-    /* A member counts as silent after this long without an ack. The time is shorter than the
-     * shortest suspicion, so the result is known before the member is declared dead. */
+    /* A member counts as silent after this long without an ack. This time is shorter than the
+     * shortest suspicion timeout, so the result is known before the member is declared dead. */
     SILENT_MS = 2500,
     ASK_MS = 500,
-    /* Without gossip_options.observe, a failed member gets one direct ping, after one to two times
-     * this delay. */
+    /* If gossip_options.observe is false, a failed member gets only one direct ping. The ping is
+     * sent after a random delay between this value and twice this value. */
     ASK_ONCE_MS = 2000,
     /* Maximum interval between direct pings to a silent member. */
     ASK_MS_MAX = 30000,
@@ -21,8 +21,9 @@ enum {
     ASKS_PAUSE_MS = 10,
     /* This member considers itself cut off after receiving nothing for this long. */
     ALONE_MS = 3000,
-    /* After reconnecting, this member distrusts its own failure decisions for this long. By then
-     * other members have corrected them. */
+    /* After a network outage of its own, this member distrusts for this long the failures that it
+     * declared during the outage. By the end of that time, other members have corrected the wrong
+     * ones. */
     DOUBT_MS = 10000,
     SEEK_MS = 250,
     SEEK_ASKS = 3,
@@ -63,8 +64,8 @@ void gossip_observe(struct gossip *gossip, struct gossip_peer *member)
         member->asked = 0;
         gossip_wake(gossip, TIMER_OBSERVE, member->ask_us);
     } else if (member->shown.status == GOSSIP_FAILED && !gossip->observe && member->ask_us == 0) {
-        /* If the failure was a false alarm and we missed the refutation, this ping makes the member
-         * repeat it. */
+        /* The member may be alive and may have refuted its failure in a message that we missed.
+         * This ping makes the member repeat the refutation. */
         member->ask_us = gossip->now_us + (uint64_t)ASK_ONCE_MS * MS +
                          gossip_random(gossip, (uint64_t)ASK_ONCE_MS * MS);
         gossip_wake(gossip, TIMER_OBSERVE, member->ask_us);
@@ -122,9 +123,9 @@ void gossip_observe_tick(struct gossip *gossip)
 
 /* --- reconnecting to failed members --- */
 
-/* Pings a failed member at random, so that the pool as a whole pings each failed member about once
- * a second. A member that is reachable again learns from the ping that it was declared dead, and
- * refutes that. */
+/* Pings a random failed member, with a probability chosen so that the pool as a whole pings each
+ * failed member about once a second. If the member is reachable again, it learns from the ping that
+ * it was declared dead, and refutes that claim. */
 void gossip_reconnect_tick(struct gossip *gossip)
 {
     if (gossip->failed_count == 0) {

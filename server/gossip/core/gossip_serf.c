@@ -8,8 +8,11 @@
 #include "server/gossip/core/gossip_internal.h"
 
 enum {
-    LEAVE_STAGE_MS = 5000,  /* time allowed for each of the two broadcasts of a leave */
-    LEAVE_LINGER_MS = 3000, /* time to stay afterwards while other members pass them on */
+    /* A graceful leave broadcasts a leave intent and then a dead message. This is the time allowed
+     * for each. */
+    LEAVE_STAGE_MS = 5000,
+    /* time for which a leaving member keeps running while others pass on its leave messages */
+    LEAVE_LINGER_MS = 3000,
     LEAVE_CHECK_MS = 100,
     REAP_MS = 15000,
     FORGET_UNKNOWN_MS = 5 * 60 * 1000,
@@ -23,7 +26,7 @@ static const uint64_t LTIME_STEP = (uint64_t)1 << 32;
 
 bool gossip_clock_see(uint64_t *clock, uint64_t ltime)
 {
-    /* A new member must accept any time that the pool has reached. */
+    /* A new member must accept any Lamport time that the pool has already reached. */
     const bool begins = *clock == 1;
 
     if (ltime > LTIME_LAST || (ltime > *clock + LTIME_STEP && !begins)) {
@@ -62,15 +65,16 @@ static bool hear_intent(struct gossip *gossip, enum message_type type, const str
         return false;
     }
     if (member == NULL && gossip->unknown_count < UNKNOWN_MAX) {
-        /* Its `alive` message has not arrived yet. */
+        /* The member's `alive` message has not arrived yet. */
         member = gossip_member_add(gossip, intent->node);
     }
     if (member == NULL) {
         return false;
     }
-    /* An intent about this member comes from before a restart or from a force-leave. Override it
-     * with a newer join intent. Also do so for a leave with the same Lamport time as our own join,
-     * because members keep whichever of the two they receive first. */
+    /* A join or leave intent about this member itself dates from before a restart, or comes from a
+     * force-leave. Override it by broadcasting a newer join intent. This is also necessary if a
+     * leave intent has the same Lamport time as our own join, because other members keep whichever
+     * of the two they receive first. */
     if (member == gossip->self && gossip->leave == LEAVE_NONE &&
         intent->ltime + (type == MESSAGE_LEAVE) > member->ltime) {
         gossip_intend(gossip, MESSAGE_JOIN, member, false);
@@ -96,7 +100,7 @@ void gossip_intend(struct gossip *gossip, enum message_type type, struct gossip_
                    bool prune)
 {
     /* When Serf merges a push/pull, it adds one to the Lamport time of a leave. A join must be
-     * newer than that. */
+     * newer than that increased time. */
     const uint64_t ltime = gossip->clock + (type == MESSAGE_JOIN);
     const struct message intent = {.ltime = ltime, .node = member->shown.name, .prune = prune};
 
@@ -139,10 +143,11 @@ void gossip_leave(struct gossip *gossip, uint64_t now_us)
     }
 }
 
-/* Advances a graceful leave through three stages. The leave intent goes out first, so that other
- * members do not mistake the exit for a failure. The dead message follows. Finally this member
- * keeps responding for a while, so that members that have not yet received the messages do not
- * suspect it. */
+/* Advances a graceful leave through three stages:
+ * 1. Broadcast the leave intent, so that other members do not mistake the exit for a failure.
+ * 2. Broadcast the dead message.
+ * 3. Keep responding for a while, so that this member is not suspected by members that have not
+ * received the two messages yet. */
 void gossip_leave_tick(struct gossip *gossip)
 {
     const bool alone = gossip->alive_count == 1;

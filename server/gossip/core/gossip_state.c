@@ -18,7 +18,8 @@ enum {
     /* Maximum number of new members accepted per minute. It stops forged members from flooding the
      * catalog. */
     GROWTH_MAX = 4096,
-    /* An unconfirmed suspicion lasts this many times as long as a fully confirmed one. */
+    /* Ratio of the longest suspicion timeout (no other member confirms the suspicion) to the
+     * shortest (enough members confirm it). */
     SUSPICION_MAX_MULT = 6,
 };
 
@@ -69,9 +70,10 @@ void gossip_announce(struct gossip *gossip)
     gossip_spread_message(gossip, TOPIC_MEMBER, MESSAGE_ALIVE, &alive, &gossip->self->news);
 }
 
-/* Returns whether a claimed incarnation is plausible. If a forged incarnation were too high to
- * exceed, the member would stay dead permanently. Values in the upper half of the range are
- * therefore accepted only in small steps. */
+/* Returns whether a claimed incarnation number is plausible. A member refutes a claim by announcing
+ * a higher number. A forged claim with a number near the maximum could therefore keep the member
+ * dead permanently. For this reason, values in the upper half of the range are accepted only in
+ * small steps. */
 static bool is_possible(uint32_t known, uint32_t claimed)
 {
     return claimed <= INCARNATION_FREE || claimed <= known || claimed - known <= INCARNATION_STEP;
@@ -243,9 +245,9 @@ static void hear_alive_self(struct gossip *gossip, const struct gossip_member *s
         gossip_refuse(gossip, said->name, &said->address, "it has this member's name");
         return;
     }
-    /* The message describes either this member before a restart or another host with the same name.
-     * Refute another host only once, because two hosts that kept refuting each other would flood
-     * the pool. */
+    /* The message describes either this member before a restart, or another host with the same
+     * name. Refute the claim of another host only once, because two hosts that kept refuting each
+     * other would flood the pool. */
     gossip->claimed |= elsewhere;
     if (elsewhere || said->incarnation > self->incarnation ||
         !slice_equal(said->meta, self->meta)) {
@@ -291,8 +293,8 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
         return;
     }
     if (member->state != STATE_UNKNOWN && said.incarnation <= member->shown.incarnation) {
-        /* The message is either stale or from a member that has restarted. Send the member a
-         * suspect message, so that it raises its incarnation if it is running. */
+        /* The message is either stale or comes from a member that has restarted. Send that member a
+         * suspect message. If the member is running, it then raises its incarnation number. */
         if (member->state >= STATE_DEAD) {
             const struct message about = gossip_message_about(member);
             gossip_ask(gossip, &about, &said.address, ++gossip->number);
@@ -318,8 +320,8 @@ void gossip_hear_alive(struct gossip *gossip, const struct message *alive)
     if (joined || updated) {
         gossip_tell(gossip, joined ? GOSSIP_EVENT_JOINED : GOSSIP_EVENT_UPDATED, member);
     }
-    /* If most members appear to have failed, this member was probably the one cut off. A push/pull
-     * restores the others quickly. */
+    /* If most members appear to have failed, it was probably this member that was cut off. A
+     * push/pull quickly marks the others as alive again. */
     if (was_failed && gossip->failed_count > gossip->alive_count) {
         gossip_sync_soon(gossip, 1);
     }
@@ -338,7 +340,8 @@ void gossip_member_revive(struct gossip *gossip, struct gossip_peer *member)
 
 /* --- suspect --- */
 
-/* Returns the total duration of a suspicion with this many confirmations (Lifeguard 4.2). */
+/* Returns the timeout of a suspicion that `confirmations` other members have confirmed (Lifeguard
+ * 4.2). */
 static uint64_t suspicion_us(const struct gossip *gossip, uint32_t confirmations, uint32_t wanted)
 {
     const double nodes = (double)gossip->alive_count;
@@ -353,8 +356,8 @@ static uint64_t suspicion_us(const struct gossip *gossip, uint32_t confirmations
     return (uint64_t)fmax(least, most - (most - least) * share);
 }
 
-/* Records that `reporter` suspects the member. Returns false if the reporter is already recorded or
- * no more confirmations are needed. */
+/* Records that `reporter` also suspects the member. Returns false if this reporter is already
+ * recorded, or if the suspicion already has enough reporters. */
 static bool suspicion_confirm(struct gossip *gossip, struct gossip_peer *member,
                               struct slice reporter)
 {

@@ -10,14 +10,15 @@
 enum {
     SYNC_MS = 30000,
     SYNC_AGAIN_MS = 1000, /* minimum interval between two push/pulls */
-    /* Delay per member before an extra push/pull. It limits the traffic to about 10 KB/s. */
+    /* An extra push/pull is delayed by this time for each member of the pool. This limits the
+     * traffic to about 10 KB/s. */
     SYNC_NODE_MS = 30,
     MISSED_MS = 4000, /* time within which the broadcast about a new member normally arrives */
     /* Above this many members, each doubling of the pool adds SYNC_MS to the push/pull interval. */
     SYNC_SCALE_NODES = 32,
     SEALED_HEAD_BYTES = 5,
-    /* Maximum number of unknown suspected members pinged because of one push/pull, which may be
-     * forged. */
+    /* A push/pull may list suspected members that we do not know. We ping at most this many of
+     * them, because the push/pull may be forged. */
     NEWCOMERS_MAX = 64,
     /* Maximum size of a TCP gossip message after decompression, as in later versions of
      * memberlist. */
@@ -154,8 +155,8 @@ static void stream_deinit(struct stream *stream)
 
 /* --- push/pull --- */
 
-/* Appends a push/pull message. It includes dead members, so that a member that has returned learns
- * what it must refute. */
+/* Appends a push/pull message. The message includes dead members. A member that returns can thus
+ * see that it was declared dead, and can refute that. */
 static void sync_write(struct gossip *gossip, bool join, struct buffer *out)
 {
     struct buffer plain = {0};
@@ -199,8 +200,8 @@ static void sync_merge_node(struct gossip *gossip, struct message *node)
     } else if (node->state == STATE_LEFT) {
         gossip_hear_dead(gossip, node);
     } else if (gossip_find(gossip, node->name) != NULL) {
-        /* Treat a dead member as only suspected, because the sender may be the one that was cut
-         * off. */
+        /* If the sender lists a member as dead, only suspect that member. The sender itself may
+         * have been cut off. */
         gossip_hear_suspect(gossip, node);
     } else if (node->state == STATE_SUSPECT && gossip->newcomers++ < NEWCOMERS_MAX &&
                gossip_address_from(node->addr, node->port, &address)) {
@@ -266,8 +267,8 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
     } else if (stream.message.data[0] == MESSAGE_PUSH_PULL) {
         reason = sync_read(gossip, stream.message, false);
         if (reason == NULL) {
-            /* Write the response before merging, so that the requester sees what the pool believed
-             * about it. */
+            /* Write the response before merging the requester's state. The requester then sees the
+             * status that the pool had for it until now. */
             sync_write(gossip, sync_is_join(stream.message), answer);
             (void)sync_read(gossip, stream.message, true);
         }

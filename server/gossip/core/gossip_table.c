@@ -109,8 +109,8 @@ struct gossip_peer *gossip_member_add(struct gossip *gossip, struct slice name)
     *bucket = member;
     member->position = gossip->member_count;
     gossip->members[gossip->member_count++] = member;
-    /* Insert at a random position, so that the members that learn of a new member together do not
-     * all probe it at once. */
+    /* Insert the member at a random position in the probe order. Otherwise all members would probe
+     * a new member at the same time. */
     members_swap(gossip, member->position, (size_t)gossip_random(gossip, gossip->member_count));
     return member;
 }

@@ -1,8 +1,9 @@
 #ifndef SERVER_GOSSIP_CORE_KEYRING_H
 #define SERVER_GOSSIP_CORE_KEYRING_H
 
-/* The keys that encrypt gossip with AES-GCM (Consul's `encrypt` setting). The first key, called the
- * primary key, encrypts. Any key can decrypt, so a running cluster can rotate its key. */
+/* The keys that encrypt gossip with AES-GCM (Consul's `encrypt` setting). Messages are encrypted
+ * with the first key, called the primary key. They can be decrypted with any key, so a running
+ * cluster can rotate its key. */
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -44,9 +45,9 @@ const char *keyring_use(struct gossip_keyring *keyring, struct slice key);
 const char *keyring_remove(struct gossip_keyring *keyring, struct slice key);
 
 /* Encrypts `plain` with the primary key and appends the result, which is KEYRING_OVERHEAD_BYTES
- * longer. `extra` is additional authenticated data: it is not included in the result, but the
- * receiver needs it to decrypt. The keyring must not be empty, and a nonce must never be reused.
- * Sets `out->failed` on error. */
+ * longer than `plain`. `extra` is additional authenticated data. It is not included in the result,
+ * but the receiver must supply the same bytes to decrypt. The keyring must not be empty, and a
+ * nonce must never be reused. Sets `out->failed` on error. */
 void keyring_seal(const struct gossip_keyring *keyring, const uint8_t nonce[KEYRING_NONCE_BYTES],
                   struct slice plain, struct slice extra, struct buffer *out);
 /* Decrypts `sealed` by trying each key, and appends the plaintext. Returns false and appends

@@ -7,7 +7,7 @@
 #include <stdbool.h>
 
 /* Returns true if the environment variable PROCONSUL_MUTANT equals `name`. At exit, the number of
- * matching calls is printed to stderr, which reveals a mutant that was never reached. */
+ * matching calls is printed to stderr. This shows whether the mutant's code ever ran. */
 bool mutant_is(const char *name);
 
 #define MUTANT(name) mutant_is(#name)

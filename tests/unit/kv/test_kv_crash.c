@@ -194,8 +194,8 @@ static void a_store_of_another_boot_is_wiped_unless_closed(void **state)
     }
 }
 
-/* A store without a directory lives in memory. Its files are already unlinked, so a killed process
- * leaves nothing behind. */
+/* A store that is opened without a directory lives in memory. Its files are unlinked from the
+ * start, so a killed process leaves nothing behind. */
 static void a_store_in_memory_leaves_nothing(void **state)
 {
     struct store *store;
@@ -318,8 +318,8 @@ static void a_full_disk_loses_no_commit(void **state)
     fixture_deinit(&fixture);
 }
 
-/* A copy of a running store may be inconsistent, even though its mark file names the current
- * boot. */
+/* A copy of a running store may be inconsistent. The copy must not be trusted, even though its mark
+ * file contains the current boot ID. */
 static void a_copied_file_is_not_trusted(void **state)
 {
     struct fixture fixture;
@@ -336,8 +336,9 @@ static void a_copied_file_is_not_trusted(void **state)
     fixture_deinit(&fixture);
 }
 
-/* The store must be wiped if its mark file is empty, truncated or in an unknown format. A new store
- * has no data, so it is not reported as wiped. */
+/* The mark file records whether the store's data can be trusted. If that file is empty, truncated
+ * or in an unknown format, the store must be wiped. A new store has no data, so it is not reported
+ * as wiped. */
 static void a_bad_mark_is_not_trusted(void **state)
 {
     static const char *const marks[] = {"", "proconsul-store 1 clea", "proconsul-store 2 clean\n",

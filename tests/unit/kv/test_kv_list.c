@@ -77,7 +77,7 @@ static void steps_miss_and_repeat_nothing(void **state)
         const char *prefix;
         size_t entries, steps;
         const char *names; /* NULL if there are too many names to compare */
-        int before;        /* index of the deletion minus the expected index */
+        int before; /* how far the listing's expected index lies before the index of the deletion */
     } lists[] = {
         {"", ENTRIES, 2, "d/ e ", 0},
         {"d", ENTRIES - 1, 2, "d/ ", 0},

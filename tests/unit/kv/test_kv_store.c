@@ -1,5 +1,5 @@
-/* Tests the store. Its tables must behave like sorted arrays for keys of any length, its
- * transactions must be atomic and isolated, and it must allow deletions when it is full. */
+/* Tests the store. Its tables must behave like sorted arrays for keys of any length, and its
+ * transactions must be atomic and isolated. A full store must still allow deletions. */
 
 #include <pthread.h>
 #include <setjmp.h>
@@ -88,8 +88,8 @@ static void model_free(struct model *model)
 }
 
 /* Returns a random key whose length is near a boundary at which the store splits long keys. The
- * keys share long prefixes and differ in very low and very high bytes, which exposes errors in the
- * sort order. */
+ * keys share long prefixes and differ in bytes with very low or very high values. Such keys expose
+ * errors in the sort order. */
 static struct slice draw_key(uint64_t *seed, char out[MODEL_KEY_BYTES_MAX])
 {
     static const size_t sizes[] = {0,   1,   2,   10,  478, 479, 480,  481,  482, 500,
@@ -329,7 +329,7 @@ static void a_reader_sees_one_state_until_renewed(void **state)
     check_ok(store_get(&reader, STORE_KV, text("a"), &value));
     assert_true(slice_equal(value, text("2")));
     store_read_end(&reader);
-    store_read_end(&reader); /* Ending it twice is harmless. */
+    store_read_end(&reader); /* Ending the transaction twice is harmless. */
     fixture_deinit(&fixture);
 }
 
@@ -810,7 +810,7 @@ static void a_file_that_is_no_database_is_wiped(void **state)
     (void)state;
     fixture_init(&fixture);
     put_text(&fixture, "a", "1");
-    /* After a clean close, the mark file declares the data trustworthy. */
+    /* After a clean close, the store's mark file says that the data can be trusted. */
     store_close(fixture.store);
     (void)snprintf(path, sizeof(path), "%s/data.mdb", fixture.dir);
     FILE *file = fopen(path, "r+");

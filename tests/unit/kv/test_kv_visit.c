@@ -11,8 +11,8 @@
 
 #include "tests/unit/support/kv_fixture.h"
 
-/* store_visit copies records in batches, and RECORD_COUNT needs more than two of them. Some of the
- * keys exceed LMDB's key size limit. */
+/* store_visit copies records in batches. RECORD_COUNT is large enough to need more than two
+ * batches. Some of the keys exceed LMDB's key size limit. */
 enum { RECORD_COUNT = 600, LONG_KEY_BYTES = 1200, FAILURE = -4711 };
 
 struct visit {

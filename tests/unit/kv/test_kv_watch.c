@@ -1,5 +1,5 @@
-/* Tests the watch table. A commit must wake exactly the watches that it affects, once each, even if
- * the callbacks add or remove watches. */
+/* Tests the watch table. A commit must wake each watch that it affects exactly once, and no other
+ * watch. This must hold even if the callbacks add or remove watches. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -116,7 +116,7 @@ static void a_change_wakes_its_key_and_prefixes(void **state)
             fail_msg("%s: woken %d times", cases[i].name, waiter.woken);
         }
         watch_remove(table, &waiter.watch);
-        watch_remove(table, &waiter.watch); /* Removing it twice is harmless. */
+        watch_remove(table, &waiter.watch); /* Removing the watch twice is harmless. */
         assert_int_equal(watch_table_count(table), 0);
         watch_table_free(table);
     }
@@ -164,8 +164,8 @@ static void many_changes_wake_a_waiter_once(void **state)
     watch_table_free(table);
 }
 
-/* A callback may remove any watch: itself, another watch on the same key, a watch on a key that is
- * woken next, or a watch that the commit does not affect. */
+/* A callback may remove any watch: its own, another one on the same key, one on the key that is
+ * processed next, or one that the commit does not affect. */
 static void a_callback_may_remove_anybody(void **state)
 {
     (void)state;
@@ -297,11 +297,11 @@ static void the_table_wakes_as_a_plain_list_would(void **state)
     for (int i = 0; i < RANDOM_WAITERS; i++) {
         watch_remove(table, &waiters[i].watch);
     }
-    watch_table_free(table); /* This asserts that no slot is left. */
+    watch_table_free(table); /* This asserts that the table is empty. */
 }
 
 /* Adds 10,000 watches on one key and 10,000 on separate keys. The cost of changing an unrelated key
- * must not depend on their number, and removing them in any order must be cheap. */
+ * must not depend on the number of watches. Removing the watches must be cheap in any order. */
 static void ten_thousand_wait_cheaply(void **state)
 {
     enum { COUNT = 10000 };

@@ -186,8 +186,8 @@ static void test_quorum_value_is_what_a_majority_reaches(void **state)
     }
 }
 
-/* Feeds the core random messages, many of them nearly valid. It may reject or process each one, but
- * no assertion may fail and the commit index must never decrease. */
+/* Feeds the Raft core random messages, many of them nearly valid. The core may reject or process
+ * each one, but no assertion may fail and the commit index must never decrease. */
 static void test_no_bytes_of_an_untrusted_peer_trip_an_assertion(void **state)
 {
     static const uint64_t extremes[] = {0, 1, 2, 3, 4, 5, 6, 7, UINT64_MAX, (uint64_t)1 << 62};

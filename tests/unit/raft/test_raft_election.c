@@ -210,8 +210,9 @@ static void test_stored_vote_holds_after_a_restart(void **state)
     core_deinit(&core);
 }
 
-/* Section 4.2.3. The leader's lease depends on this rule. The voter must not adopt the candidate's
- * term either, because that would depose the leader. */
+/* Raft dissertation, section 4.2.3: a server refuses to vote while it hears from a leader. The
+ * leader's lease depends on this rule. The voter must not adopt the candidate's term either,
+ * because that would depose the leader. */
 static void test_voters_refuse_while_they_hear_a_leader(void **state)
 {
     struct core core;
@@ -236,7 +237,8 @@ static void test_voters_refuse_while_they_hear_a_leader(void **state)
     core_deinit(&core);
 }
 
-/* A restarted server no longer knows whether a leader's lease relies on it. */
+/* A server may have acknowledged a leader just before a restart, and that leader's lease may still
+ * be running. A restarted server must therefore refuse to vote for a while. */
 static void test_voters_refuse_for_a_time_after_their_start(void **state)
 {
     struct core core;
@@ -347,8 +349,8 @@ static void test_leader_follows_a_higher_term_in_an_answer(void **state)
     const struct raft_message *answer = core_sent(&core, RAFT_APPEND_RESPONSE, 2);
     assert_false(answer->granted);
     assert_int_equal(answer->term, 9);
-    /* The response must not echo a round number from an older term. If the same server leads term
-     * 9, it could mistake the number for one of its current rounds. */
+    /* The response must not echo a heartbeat round number from an older term. If the sender has
+     * since become leader of term 9, it could mistake that number for one of its current rounds. */
     assert_int_equal(answer->round, 0);
     core_deinit(&core);
 }
@@ -415,8 +417,8 @@ static void test_cluster_of_one_leads_at_once_and_commits_what_is_durable(void *
 }
 
 /* In a cluster of two, the other server has removed itself but does not know yet that the change is
- * committed. It is still the leader, and its lease may rely on this server, which has just
- * restarted. */
+ * committed. That server is still the leader. The server under test has just restarted, and must
+ * assume that the leader's lease is still running. */
 static void test_last_voter_of_two_honours_the_others_lease_after_its_start(void **state)
 {
     static const struct {

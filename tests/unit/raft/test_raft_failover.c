@@ -61,8 +61,8 @@ static void test_a_lost_leader_is_replaced_as_soon_as_its_lease_is_over(void **s
     core_deinit(&core);
 }
 
-/* A reset connection does not prove that the leader is dead. It may still serve lease reads, which
- * are safe only as long as no other leader can be elected. */
+/* A reset connection does not prove that the leader is dead. The leader may still serve reads under
+ * its lease. Those reads are safe only as long as no other leader can be elected. */
 static void test_a_lost_leaders_lease_is_honoured_to_its_end(void **state)
 {
     struct core core;
@@ -133,7 +133,8 @@ static void test_losing_another_server_than_the_leader_means_nothing(void **stat
 }
 
 /* Two followers may consider the leader's lease expired at slightly different times. The earlier
- * one is refused its pre-vote, and must retry soon instead of waiting for an election timeout. */
+ * follower's pre-vote is then refused. That follower must retry soon instead of waiting for an
+ * election timeout. */
 static void test_a_refused_candidate_of_a_lost_leader_asks_again_soon(void **state)
 {
     struct core core;
@@ -150,8 +151,8 @@ static void test_a_refused_candidate_of_a_lost_leader_asks_again_soon(void **sta
     core_deadline(&core);
     assert_true(core.now_ms <= asked_ms + CORE_ELECTION_MS / 5);
     assert_non_null(core_sent(&core, RAFT_PRE_VOTE_REQUEST, 3));
-    /* The fast retries must end eventually, because an election on slow disks takes longer than
-     * that. */
+    /* The fast retries must end eventually, because on slow disks an election takes longer than the
+     * interval between them. */
     while (core.now_ms < asked_ms + 2 * CORE_ELECTION_MS) {
         core_deadline(&core);
     }
@@ -242,8 +243,8 @@ static void test_transfer_without_a_target_takes_the_longest_log(void **state)
     core_deinit(&core);
 }
 
-/* In an idle cluster, a follower that has just died has as complete a log as a live one. Only the
- * time of the last response distinguishes them. */
+/* In an idle cluster, the log of a follower that has just died is as complete as that of a live
+ * follower. Only the time of their last response distinguishes the two. */
 static void test_transfer_among_equals_takes_who_was_heard_last(void **state)
 {
     (void)state;
@@ -300,9 +301,9 @@ static void test_transfer_to_nobody_is_refused(void **state)
     core_deinit(&core);
 }
 
-/* The target's vote requests carry the transfer flag, which makes voters ignore the lease. Those
- * requests can arrive arbitrarily late, so the old leader cannot rely on its lease again in this
- * term. */
+/* The server that is to take over sends vote requests with the transfer flag, which makes voters
+ * ignore the lease. Those requests can arrive arbitrarily late, so the old leader cannot rely on
+ * its lease again in this term. */
 static void test_transfer_gives_the_lease_up_for_the_rest_of_the_term(void **state)
 {
     struct core core;

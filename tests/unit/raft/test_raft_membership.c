@@ -106,9 +106,9 @@ static void test_a_server_without_a_vote_does_not_count(void **state)
     core_deinit(&core);
 }
 
-/* A server must not be added directly as a voter. If it lost its disk and returns with the same ID,
- * it has forgotten its votes. A voter with an empty log also enlarges the quorum without being able
- * to help commit. */
+/* A server must not be added directly as a voter. A server that lost its disk and returns with the
+ * same ID has forgotten its votes. Also, a voter with an empty log enlarges the quorum but cannot
+ * help to commit entries. */
 static void test_changes_that_skip_a_step_are_refused(void **state)
 {
     struct core core;
@@ -218,10 +218,10 @@ static void test_a_leader_that_removes_itself_steps_down_after_the_commit(void *
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug that makes elections impossible (section 4.2.2). The leader of
- * two servers removes itself, but loses leadership before the other server has that entry. Its log
- * is now longer, so it will not vote for the other server. It must therefore stand for election
- * once more. */
+/* Guards against a known Raft bug that makes elections impossible (dissertation, section 4.2.2). In
+ * a cluster of two, the leader removes itself but loses leadership before the other server has that
+ * entry. The former leader has the longer log, so it will not vote for the other server. It must
+ * therefore stand for election once more. */
 static void test_a_server_that_took_itself_out_stands_until_that_is_committed(void **state)
 {
     struct core core;

@@ -59,7 +59,8 @@ static void test_quorum_read_waits_for_a_round_started_after_it(void **state)
     core_deinit(&core);
 }
 
-/* A follower that rejects the entries still confirms that it knows of no newer leader. */
+/* Even a response that rejects the leader's entries confirms that the follower knows of no newer
+ * leader. */
 static void test_refusal_confirms_leadership(void **state)
 {
     struct core core;

@@ -79,7 +79,7 @@ static void test_followers_hear_of_a_commit_at_once(void **state)
         assert_int_equal(message->commit_index, 3);
         assert_int_equal(message->round, 0);
     }
-    /* The notification is sent only once. */
+    /* The new commit index is announced only once. */
     core_tick(&core, 1);
     assert_int_equal(core.update.message_count, 0);
     core_deinit(&core);
@@ -118,7 +118,8 @@ static void test_requests_are_cut_into_batches_and_stop_at_the_window(void **sta
         assert_int_equal(message->entry_count, CORE_BATCH_MAX);
     }
     assert_null(core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, CORE_INFLIGHT_MAX));
-    /* Acknowledging the second request also frees the window slot of the first. */
+    /* Acknowledging the second request also removes the first one from the window of requests in
+     * flight. */
     core_acknowledge(&core, 2, 10, 0);
     assert_int_equal(core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, 0)->prev_index, 14);
     assert_int_equal(core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, 1)->prev_index, 18);
@@ -147,7 +148,8 @@ static void test_refusal_makes_the_leader_probe_from_the_hint(void **state)
     core_propose(&core, 4);
     core_propose(&core, 4);
     core_propose(&core, 4);
-    /* The first request was lost. The follower's log ends at entry 2, so it rejects the second. */
+    /* The first request was lost. The follower's log ends at entry 2, so the follower rejects the
+     * second request. */
     core_receive(&core, refusal(2, 6, 2, 2));
     const struct raft_message *probe = core_sent(&core, RAFT_APPEND_REQUEST, 2);
     assert_int_equal(probe->prev_index, 2);
@@ -158,7 +160,8 @@ static void test_refusal_makes_the_leader_probe_from_the_hint(void **state)
     core_acknowledge(&core, 2, 6, 0);
     assert_int_equal(core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, 0)->prev_index, 6);
     assert_int_equal(core_sent_nth(&core, RAFT_APPEND_REQUEST, 2, 1)->prev_index, 10);
-    /* A late rejection of entries that the follower has accepted since is also ignored. */
+    /* A late rejection is also ignored if the follower has accepted those entries in the
+     * meantime. */
     core_receive(&core, refusal(2, 6, 2, 2));
     assert_null(core_sent(&core, RAFT_APPEND_REQUEST, 2));
     core_deinit(&core);
@@ -169,8 +172,8 @@ static void test_whole_terms_are_skipped_on_both_sides(void **state)
     struct core core;
 
     (void)state;
-    /* The leader skips all its entries of term 5, which cannot match a follower whose hint is term
-     * 3. */
+    /* The follower's rejection names term 3. The leader's entries of term 5 therefore cannot match,
+     * and the leader skips all of them. */
     core_init(&core,
               &(struct core_start){.servers = 3, .term = 5, .log = {1, 2, 2, 5, 5, 5, 5, 5, 5}});
     core_elect(&core);
@@ -178,8 +181,8 @@ static void test_whole_terms_are_skipped_on_both_sides(void **state)
     assert_int_equal(core_sent(&core, RAFT_APPEND_REQUEST, 2)->prev_index, 3);
     core_deinit(&core);
 
-    /* The follower skips all its entries of terms 4 and 5, which cannot match a leader's entry of
-     * term 3. */
+    /* The leader's entry has term 3. The follower's entries of terms 4 and 5 therefore cannot
+     * match, and the follower skips all of them. */
     core_init(&core,
               &(struct core_start){.servers = 3, .term = 5, .log = {1, 2, 2, 4, 4, 5, 5, 5, 5}});
     core_append(&core, from_leader(2, 6, 8, 3, 0), NULL);
@@ -261,8 +264,8 @@ static void test_entries_are_acknowledged_when_durable_and_heartbeats_at_once(vo
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug: a duplicate or reordered request truncates the entries that
- * follow its own. */
+/* Guards against a known Raft bug: a duplicate or reordered request truncates the log after the
+ * last entry that the request contains. */
 static void test_late_requests_truncate_nothing(void **state)
 {
     struct core core;

@@ -63,8 +63,8 @@ static void refuse(struct core *core, raft_id from, raft_index refused, raft_ind
                                              .hint_term = hint == 0 ? 0 : 1});
 }
 
-/* Adds server 4 as a non-voter. It rejects append requests until the leader reaches the start of
- * its log and has to use a snapshot. */
+/* Adds server 4 as a non-voter. Server 4 rejects append requests until the leader reaches the start
+ * of its own log and has to use a snapshot. */
 static void need_snapshot(struct core *core)
 {
     struct raft_configuration next = *raft_configuration(core->raft);
@@ -226,8 +226,9 @@ static void test_compaction_during_a_fetch_asks_for_a_newer_one(void **state)
 
 static const struct core_start follower = {.servers = 3, .term = 2, .log = {1, 1, 2}};
 
-/* Otherwise a crash could leave a snapshot without a stored term. That looks like a lost log, and
- * the server would refuse to start. */
+/* A follower fetches a snapshot only after its term is durable. Otherwise a crash could leave a
+ * snapshot without a stored term. That state looks like a lost log, and the server would refuse to
+ * start. */
 static void test_nothing_is_fetched_before_the_term_is_durable(void **state)
 {
     struct core core;
@@ -302,8 +303,8 @@ static void test_a_snapshot_ahead_of_the_log_replaces_it(void **state)
     core_deinit(&core);
 }
 
-/* Guards against a known Raft bug: a write from before the log reset completes, and entries
- * appended after the reset are wrongly considered durable. */
+/* Guards against a known Raft bug: a disk write that began before the log was reset completes late.
+ * The entries appended after the reset are then wrongly considered durable. */
 static void test_writes_from_before_the_reset_vouch_for_nothing(void **state)
 {
     struct core core;
@@ -401,8 +402,8 @@ static void follow_with_configuration(struct core *core, size_t servers)
     assert_int_equal(raft_configuration(core->raft)->count, servers);
 }
 
-/* Guards against a known Raft bug: a stale, uncommitted configuration with a higher index survives
- * the installation of a snapshot, which leads to disjoint quorums. */
+/* Guards against a known Raft bug: a snapshot is installed, but a stale, uncommitted configuration
+ * with a higher index stays in effect. This leads to disjoint quorums. */
 static void test_a_reset_drops_an_uncommitted_configuration(void **state)
 {
     struct core core;

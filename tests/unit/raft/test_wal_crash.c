@@ -12,7 +12,7 @@ enum { ROUNDS = 50 };
 static int report_fd;
 
 /* Reports a durable write to the parent. Runs in the child's writer thread. The report is eight
- * binary bytes, because the parent could read a line of text only partially. */
+ * binary bytes rather than a line of text, because the parent might receive only part of a line. */
 static void report_durable(void *context, uint64_t sequence)
 {
     test_on_durable(context, sequence);

@@ -1,6 +1,6 @@
-/* Tests how recovery handles a damaged write-ahead log. It must discard a torn write at the end and
- * keep everything that was acknowledged before it. Damage anywhere else must never be dropped
- * silently: opening the log must fail with the file name and offset. */
+/* Tests how recovery handles a damaged write-ahead log. Recovery must discard a torn write at the
+ * end of the log and keep all earlier, acknowledged writes. Damage anywhere else must never be
+ * dropped silently: opening the log must fail with the file name and offset. */
 
 #include "tests/unit/support/wal_fixture.h"
 
@@ -102,7 +102,8 @@ static void check_refused(const char *what, size_t where, uint64_t id)
     }
 }
 
-/* Returns the image that a crash would leave of a log with one segment and five batches. */
+/* Writes a log with one segment and five batches, and returns a copy of its files as a crash would
+ * leave them. */
 static struct test_image make_small(void)
 {
     struct test_log log;
@@ -157,8 +158,8 @@ static void test_a_tail_zeroed_from_any_byte_keeps_every_whole_batch(void **stat
     test_image_free(&image);
 }
 
-/* The sectors of a batch can reach the disk in any order, so any one of them may be missing. Later
- * parts of the same batch, including its commit mark, do not prove that it was synced. The
+/* The sectors of a batch can reach the disk in any order, so any sector may be missing. Intact
+ * later sectors, even the one with the commit mark, do not prove that the batch was synced. The
  * discarded batch must not reappear after the next batch is written. */
 static void test_a_batch_with_any_hole_was_never_acknowledged(void **state)
 {
@@ -267,8 +268,9 @@ static void test_a_flip_in_a_header_is_refused(void **state)
     test_image_free(&image);
 }
 
-/* After an idle period or a graceful shutdown, an idle mark proves that the last batch was synced.
- * Damage in that batch must then be reported as corruption, not discarded as a torn write. */
+/* After an idle period or a graceful shutdown, the log writes an idle mark (an empty batch). The
+ * mark proves that the last batch with entries was synced. Damage in that batch must then be
+ * reported as corruption, not discarded as a torn write. */
 static void test_a_marked_last_batch_is_not_taken_for_torn(void **state)
 {
     (void)state;
@@ -311,8 +313,8 @@ static void test_the_mark_is_written_after_a_silence(void **state)
     test_log_close(&log);
 }
 
-/* The idle mark gets no sync of its own, so it can be lost while part of the next batch
- * survives. */
+/* The idle mark (the empty batch that follows a period without writes) is not synced separately. It
+ * can therefore be lost while part of the next batch survives. */
 static void test_a_lost_mark_before_a_torn_batch_is_no_damage(void **state)
 {
     (void)state;
@@ -378,7 +380,7 @@ static void test_a_missing_segment_is_refused(void **state)
     (void)state;
     struct test_image image = make_large();
     char path[TEST_PATH_BYTES_MAX];
-    /* Any missing segment is an error, except the first one. That one may have been trimmed after a
+    /* A missing segment is an error unless it is the first one, which may have been trimmed after a
      * snapshot. */
     for (uint64_t id = 2; id <= image.last_id; id++) {
         test_image_put(&image);

@@ -106,8 +106,8 @@ static int fault_unlink(void *context, int dir_fd, const char *name)
     return error != 0 ? error : wal_files_default.unlink(context, dir_fd, name);
 }
 
-/* An open is traced only when a test injects faults into it. It does not affect durability, which
- * depends on the calls that follow it. */
+/* An open call appears in the trace only if the test injects faults into open calls. Durability
+ * depends only on the calls that follow the open. */
 static int fault_open(void *context, int dir_fd, const char *name, enum wal_file_mode mode)
 {
     enum call call = mode == WAL_FILE_CREATE ? CALL_OPEN : CALL_OPEN_OLD;
@@ -227,8 +227,8 @@ static void test_the_nth_unlink_fails(void **state)
     every_nth(CALL_UNLINK, EACCES);
 }
 
-/* ENOSPC from a sync means that data was dropped, which can happen with delayed allocation or on
- * network disks. It must stop the log like any other sync failure. */
+/* ENOSPC from a sync means that data was dropped. This can happen with delayed allocation or on
+ * network disks. The error must stop the log like any other sync failure. */
 static void test_a_sync_that_finds_the_disk_full_is_final(void **state)
 {
     (void)state;
@@ -262,9 +262,9 @@ static void test_short_and_interrupted_writes_are_completed(void **state)
     test_log_close(&log);
 }
 
-/* The log reports a full disk as soon as it cannot create the spare segment, while the current
- * segment still has space. It keeps storing votes, and returns to normal once space is
- * available. */
+/* The log creates its next segment in advance, as a spare. If that fails, the log reports a full
+ * disk at once, although the current segment still has space. The log keeps storing votes, and
+ * returns to normal once space is available. */
 static void test_a_full_disk_shows_early_and_is_waited_out(void **state)
 {
     (void)state;
@@ -496,9 +496,9 @@ static void test_calls_are_made_in_the_order_that_survives_a_power_cut(void **st
     test_log_wait(&log);
     test_log_batch(&log, 22, 5, 1);
     test_log_close(&log);
-    /* The lines below are: a batch; the header, rename and directory sync of the new segment; the
-     * seal of the old segment; the next batch; a new spare segment; and the mark written at
-     * close. */
+    /* The lines below stand for these steps: write a batch; create the new segment (header, rename,
+     * directory sync); seal the old segment; write the next batch; create a spare segment; write
+     * the idle mark at close. */
     assert_string_equal(traced(trace), "WS"
                                        "WSRD"
                                        "WS"

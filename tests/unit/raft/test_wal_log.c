@@ -82,8 +82,8 @@ static void test_many_small_writes_over_many_segments_survive_restarts(void **st
     assert_true(test_segment_count() > 10);
 }
 
-/* If a write does not fit into the current segment, the writer starts a new one early. If it
- * exceeds the segment size, the writer creates a larger segment. */
+/* If a write does not fit into the current segment, the writer starts a new segment early. If the
+ * write exceeds the segment size, the writer creates a larger segment. */
 static void test_a_write_larger_than_a_segment_gets_its_own(void **state)
 {
     (void)state;
@@ -272,8 +272,8 @@ static void test_term_and_vote_survive_restart_roll_and_trim(void **state)
     test_log_close(&log);
 }
 
-/* If a truncation removes all entries that a trim has left, the log must still know the term of the
- * entry before them. */
+/* A trim removes the start of the log, and a truncation then removes all remaining entries. The log
+ * must still know the term of the last trimmed entry. */
 static void test_the_term_before_the_first_entry_survives_trim_and_truncation(void **state)
 {
     (void)state;
@@ -361,7 +361,8 @@ static void test_the_last_two_configurations_are_found(void **state)
     assert_int_equal(log.state.configuration->count, 5);
     assert_int_equal(log.state.configuration_before->index, 102);
     assert_int_equal(log.state.configuration_before->count, 3);
-    /* After the last configuration is truncated, the two before it are reported. */
+    /* After the last configuration entry is truncated, the log reports the two earlier
+     * configurations. */
     add_configuration(&log, 104, 104, 4);
     assert_int_equal(test_log_write(&log, 103, 103, 1, 1), WAL_OK);
     test_log_close(&log);
@@ -379,8 +380,8 @@ static void test_two_processes_cannot_share_a_folder(void **state)
     test_log_init(&log);
     test_log_init(&other);
     test_log_open_ok(&log);
-    /* The lock belongs to the open file description, so a second open here behaves like another
-     * process. */
+    /* The file lock belongs to the open file description, so opening the log again in this process
+     * fails as it would in another process. */
     assert_int_equal(test_log_open(&other), WAL_ELOCKED);
     assert_non_null(strstr(other.message, test_dir));
     test_log_close(&log);

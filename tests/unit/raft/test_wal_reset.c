@@ -96,7 +96,7 @@ static void test_segments_before_a_reset_are_deleted(void **state)
     test_log_close(&log);
 }
 
-/* A crash can leave any prefix of the batch that contains the reset, along with the old segments.
+/* A crash can leave the old segments together with any prefix of the batch that contains the reset.
  * Recovery must find either the complete old log or the new one. */
 static void test_a_reset_cut_at_any_byte_leaves_the_old_log_or_the_new_one(void **state)
 {
@@ -227,7 +227,7 @@ static size_t configuration_bytes(uint8_t *out)
     return raft_configuration_encode(&configuration, out);
 }
 
-/* The log reports a configuration only while it still contains that entry. */
+/* The log reports a configuration only while it still contains the entry for that configuration. */
 static void test_a_trimmed_configuration_is_not_reported(void **state)
 {
     (void)state;
@@ -267,7 +267,8 @@ static void test_a_start_tells_whether_log_and_snapshot_fit(void **state)
     static const struct raft_term_run runs[] = {{.first = 11, .term = 2}, {.first = 21, .term = 5}};
     static const struct {
         const char *name;
-        /* log range; the terms are those of `runs`, and term 2 precedes them */
+        /* The log's first and last index. `runs` gives the terms, and the entry before `first` has
+         * term 2. */
         raft_index first, last;
         raft_term term;   /* the stored term */
         raft_index index; /* index of the snapshot */

@@ -1,5 +1,5 @@
-/* Tests the write-ahead log in stepped mode, where it has no writer thread. The caller decides when
- * disk I/O happens and supplies the clock and the random numbers, so the same calls always produce
+/* Tests the write-ahead log without its writer thread. The caller triggers all disk I/O with
+ * wal_step, and supplies the clock and the random numbers. The same calls therefore always produce
  * the same bytes. */
 
 #include "tests/unit/support/wal_fixture.h"
@@ -97,7 +97,7 @@ static void init(struct test_log *log)
     log->options.segment_bytes = WAL_SEGMENT_BYTES_MIN;
 }
 
-/* Steps the log until it has nothing to do, and returns the number of steps. */
+/* Calls wal_step until the log has nothing to do, and returns the number of steps. */
 static unsigned run(struct test_log *log)
 {
     unsigned steps = 0;
@@ -127,8 +127,8 @@ static void test_nothing_is_durable_before_its_step(void **state)
     test_log_close(&log);
 }
 
-/* A batch writes zeros ahead of itself, so that the syncs of many later batches do not have to
- * update the file system's metadata for unwritten blocks. */
+/* The log writes zeros after the end of a batch. Many later batches then overwrite those blocks, so
+ * their syncs do not have to update the file system's metadata. */
 static void test_a_batch_writes_zeros_ahead_for_those_that_follow(void **state)
 {
     (void)state;
@@ -182,8 +182,9 @@ static void test_the_mark_is_due_after_the_silence(void **state)
     test_log_close(&log);
 }
 
-/* The header of a segment records where the previous segment ends, including its idle mark. If a
- * power failure lost the mark but kept that header, the log would fail to open. */
+/* The header of a segment records where the previous segment ends. That end includes the idle mark,
+ * the empty batch that follows a period without writes. If a power failure lost the mark but kept
+ * the header, the log would fail to open. */
 static void test_the_mark_is_synced_before_a_segment_follows_it(void **state)
 {
     (void)state;
@@ -195,7 +196,7 @@ static void test_the_mark_is_synced_before_a_segment_follows_it(void **state)
     world.now_us = wal_step_due_us(log.wal);
     assert_true(wal_step(log.wal));
     assert_false(wal_step(log.wal));
-    /* Too large for the current segment. */
+    /* This write is too large for the current segment. */
     assert_int_equal(test_log_write(&log, 0, 2, 200, 1), WAL_OK);
     (void)run(&log);
     assert_int_equal(log.durable, 2);
@@ -204,7 +205,7 @@ static void test_the_mark_is_synced_before_a_segment_follows_it(void **state)
 }
 
 /* A process may be killed between renaming a segment and syncing the directory. A later power
- * failure could then lose the name, and with it everything written to that segment since. Opening
+ * failure could then undo the rename, which would lose everything written to that segment. Opening
  * the log must therefore sync the directory. */
 static void test_names_are_synced_before_a_log_goes_on(void **state)
 {
@@ -222,8 +223,9 @@ static void test_names_are_synced_before_a_log_goes_on(void **state)
     test_log_close(&log);
 }
 
-/* Regression test: an undamaged log failed to open. A process was killed after writing a seal but
- * before syncing it. The next process continued the log, and then a power failure lost the seal. */
+/* Regression test: an undamaged log failed to open. A process was killed after it had written a
+ * seal (the record that closes a segment) but before it had synced the seal. The next process
+ * continued the log, and then a power failure lost the seal. */
 static void test_a_seal_is_synced_before_a_log_goes_on(void **state)
 {
     (void)state;

@@ -256,8 +256,8 @@ static void run_story(const struct story_line *lines, size_t count)
 /* --- creating sessions --- */
 
 /* Conformance scenarios: session-checks-missing, session-checks-critical, session-checks-legacy,
- * session-service-checks. Separate tests against Consul showed that names are case-insensitive, and
- * which error is reported first. */
+ * session-service-checks. Separate tests against Consul showed that names are case-insensitive.
+ * They also determined the order in which errors are reported. */
 static void a_session_needs_its_node_and_checks(void **state)
 {
     static const struct story_line lines[] = {
@@ -342,7 +342,8 @@ static void a_session_comes_back_as_it_was_made(void **state)
     story_end(&story);
 }
 
-/* The same encoding is used in Raft commands, so truncated or invalid input must be rejected. */
+/* Raft commands contain sessions in this encoding, so truncated or invalid input must be
+ * rejected. */
 static void bytes_that_are_no_session_are_refused(void **state)
 {
     struct buffer list = {0};
@@ -464,7 +465,8 @@ static void a_lock_stays_free_for_its_delay(void **state)
         {"destroy B 1:5000", " !d !sessions"},
         {"acquire C l 2 1:5000", "delayed"},
         {"acquire C l 2 1:6999", "delayed"},
-        {"acquire Z l 2 1:6999", "delayed"}, /* the delay is checked before the session */
+        /* the lock-delay is checked before the session is looked up */
+        {"acquire Z l 2 1:6999", "delayed"},
         {"acquire C given-up 2 1:5000", "yes !given-up"},
         {"set l plain", "yes !l"}, /* lock-delay does not block plain writes */
         {"acquire C d 2 1:6999", "delayed"},
@@ -607,8 +609,8 @@ static void many_locks_end_at_once(void **state)
 
 /* --- randomized test of mutual exclusion --- */
 
-/* Runs random commands for four sessions on three keys. The index of held locks must always agree
- * with the entries, no lock may have two holders, and no lock may be granted during its
+/* Runs random commands for four sessions on three keys. The table of held locks must always agree
+ * with the key-value entries. No lock may have two holders, and no lock may be granted during its
  * lock-delay. */
 static void locks_and_holdings_always_agree(void **state)
 {

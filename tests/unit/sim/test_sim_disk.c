@@ -273,7 +273,8 @@ static void test_bits_flip_in_what_is_older_than_the_last_sync(void **state)
     for (uint64_t seed = 1; seed <= SEEDS; seed++) {
         begin(seed);
         const int file = make_durable("a");
-        assert_false(sim_disk_flip(sim, 0)); /* The only data belongs to the last synced write. */
+        /* The file has only one write, and the last synced write is never corrupted. */
+        assert_false(sim_disk_flip(sim, 0));
         put(file, BYTES, 'y');
         assert_int_equal(sync_file(file), 0);
         assert_true(sim_disk_flip(sim, 0));

@@ -318,7 +318,7 @@ static void client_call(struct sim_linear *history, struct client *client, uint6
 }
 
 /* Generates a history that a correct server could produce. If `lie` is set, tries to make one read
- * return a stale value, and reports in `lied` whether it did. */
+ * return a stale value, and sets `*lied` if that succeeded. */
 static struct sim_linear *history_random(uint64_t seed, size_t operations, unsigned lost_percent,
                                          bool lie, bool *lied)
 {
@@ -458,8 +458,8 @@ static bool few_fits(const struct few *few, const size_t *order, size_t count)
     return true;
 }
 
-/* Returns whether any valid order exists. Tries every order of every subset that includes all
- * completed operations. */
+/* Returns true if some order of the operations explains all responses. Tries every order of every
+ * subset that includes all completed operations. */
 static bool few_has_order(const struct few *few, size_t *order, size_t count, unsigned taken)
 {
     bool complete = true;

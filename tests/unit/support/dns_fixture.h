@@ -91,7 +91,7 @@ struct dns_fixture_entry {
     const char *service_address;
     const char *service_tagged; /* tagged addresses of the service: "name address port ..." */
     uint32_t port;
-    uint32_t weight_passing, weight_warning; /* 0 means 1 */
+    uint32_t weight_passing, weight_warning; /* a weight of 0 is replaced by 1 */
     const char *check;                       /* if set, adds a service check with this status */
     const char *node_check;                  /* if set, adds a node check with this status */
 };
@@ -179,8 +179,8 @@ static inline void dns_fixture_put(struct dns_fixture *fixture,
                     .weight_warning = entry->weight_warning == 0 ? 1 : entry->weight_warning},
     };
 
-    /* The tagged addresses of a service are triples, but their count is still the number of
-     * strings. */
+    /* Each tagged address of a service consists of three strings. The list's count is the number of
+     * strings, not of addresses. */
     dns_fixture_add_check(&checks, entry, entry->check, true, &registration.check_count);
     dns_fixture_add_check(&checks, entry, entry->node_check, false, &registration.check_count);
     registration.checks = buffer_slice(&checks);

@@ -16,7 +16,7 @@ enum {
     WAIT_MS = 60000,          /* how long to wait for an expected message */
     SILENCE_MS = 60,          /* how long to wait to confirm that no message arrives */
     TIMEOUT_LONG_MS = 120000, /* recursor timeout for tests that must never reach it */
-    /* recursor timeout when one is silent and another must respond in time */
+    /* recursor timeout for tests in which one recursor is silent and another must respond */
     TIMEOUT_MIDDLE_MS = 5000,
     TIMEOUT_SHORT_MS = 400, /* recursor timeout when all recursors are silent */
     RECURSORS = 2,
@@ -87,7 +87,8 @@ static inline int ask(const char *question, uint16_t edns_size)
     return fd;
 }
 
-/* Checks that the response on `fd` prints as `expected`, and closes the socket. */
+/* Checks that the response on `fd`, formatted as text, equals `expected`. Then closes the
+ * socket. */
 static inline void expect(int fd, const char *expected)
 {
     struct buffer text = {0};
@@ -155,7 +156,8 @@ static inline void upstream_answer(size_t index, unsigned flags, unsigned answer
                   upstream_compose(&query, flags, answer_count, answer, out));
 }
 
-/* The record "A 192.0.2.10", with a name that points to the name in the question. */
+/* The record "A 192.0.2.10". Its owner name is a compression pointer to the name in the
+ * question. */
 #define A_RECORD "\xc0\x0c\0\1\0\1\0\0\1\x2c\0\4\xc0\0\2\x0a"
 #define WWW "www.example.org A"
 #define WWW_ANSWER "NOERROR rd ra|an www.example.org 300 A 192.0.2.10"

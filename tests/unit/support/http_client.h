@@ -4,7 +4,7 @@
 /* An HTTP client that shares an event loop with the server under test, plus the setup and teardown
  * functions for such tests. Include this file after <cmocka.h>. */
 
-/* cmocka.h must be included before this header, which uses the C library's assert(). */
+/* http_fixture.h uses the C library's assert() and must be included after cmocka.h. */
 #include "tests/unit/support/http_fixture.h"
 
 /* Marks a helper function that some test programs do not use. */
@@ -104,8 +104,8 @@ HELPER unsigned count_text(const struct client *client, const char *text)
     return count;
 }
 
-/* Runs the event loop until the client has received `text` `count` times. Fails the test on
- * timeout, or if the server closes the connection first. */
+/* Runs the event loop until the client has received `count` occurrences of `text`. Fails the test
+ * on timeout, or if the server closes the connection first. */
 HELPER void client_expect(struct http_fixture *fixture, struct client *client, const char *text,
                           unsigned count)
 {

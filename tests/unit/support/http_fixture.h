@@ -54,9 +54,10 @@ struct replica {
     uv_timer_t turn;
     uv_timer_t expiry;
     struct session_timers *timers;
-    enum replica_error failure;  /* if not REPLICA_OK, requests fail with this error */
-    const char *operate_failure; /* the error that replica_operate reports instead of `failure` */
-    struct uuid leader_id;       /* if set, replica_peers lists this server as the leader */
+    enum replica_error failure; /* if not REPLICA_OK, requests fail with this error */
+    /* the error text that replica_operate reports; it ignores `failure` */
+    const char *operate_failure;
+    struct uuid leader_id; /* if set, replica_peers lists this server as the leader */
     struct replica_health health;
     bool health_is_garbled;
     /* If set, proposals stay pending until the test calls fake_turn, and reads are queued in
@@ -368,8 +369,8 @@ void replica_stats(const struct replica *replica, struct replica_stats *out)
     *out = (struct replica_stats){.term = 1, .applied_index = replica->index, .state = "Leader"};
 }
 
-/* The replica that last received a leader operation. replica_health_decode returns the health
- * report that the test has stored in it. */
+/* The replica that last received a replica_operate call. replica_health_decode returns the health
+ * report that the test has stored in this replica. */
 static struct replica *fake_replica;
 
 void replica_operate(struct replica *replica, enum replica_operation operation,
@@ -559,8 +560,8 @@ static void http_fixture_close(struct http_fixture *fixture)
     http_server_free(fixture->server.http);
     v1_coordinates_free(fixture->server.v1.coordinates);
     events_free(fixture->server.v1.events);
-    /* Completes all queued proposals, renewals and leader operations. */
-    fake_turn(&fixture->replica.turn); /* Complete the proposals that are still pending. */
+    /* Complete the pending proposals, renewals and leader operations. */
+    fake_turn(&fixture->replica.turn);
     while (!TAILQ_EMPTY(&fixture->replica.reads)) { /* Fail the reads that are still pending. */
         struct replica_read *read = TAILQ_FIRST(&fixture->replica.reads);
 

@@ -223,8 +223,8 @@ static inline void story_split(struct story *story, const char *command)
     }
 }
 
-/* Runs one line, as a write command if `write` knows it and as a read command otherwise. Fails the
- * test unless the output is the expected text. */
+/* Runs one line of a story. The `write` callback tries the command first. If it does not know the
+ * command, the `read` callback runs it. Fails the test unless the output is the expected text. */
 static inline void story_step(struct story *story, const struct story_line *line, story_run write,
                               story_run read)
 {

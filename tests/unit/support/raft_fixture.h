@@ -154,8 +154,8 @@ static inline void core_receive(struct core *core, struct raft_message message)
     assert_int_equal(core_try_receive(core, message, NULL), RAFT_OK);
 }
 
-/* Delivers an append request and returns the result of raft_step. `terms` lists the terms of the
- * entries that follow `prev_index`, terminated by 0. It may be NULL for a heartbeat. */
+/* Delivers an append request and returns the result of raft_step. `terms` is a zero-terminated list
+ * with the terms of the entries that follow `prev_index`. For a heartbeat, `terms` may be NULL. */
 static inline int core_try_append(struct core *core, struct raft_message message,
                                   const raft_term *terms)
 {

@@ -66,8 +66,8 @@ typedef bool cluster_condition(struct cluster *cluster);
 /* --- starting and stopping servers --- */
 
 /* Reserves a free port on `address` by binding a socket that never listens, and returns the socket.
- * A server can listen on that port any number of times, and the kernel does not assign it to
- * another process. */
+ * A test server can still listen on that port, even across restarts. The kernel does not assign the
+ * port to another process. */
 static inline int cluster_hold_port(const char *address, uint16_t *port)
 {
     const int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -105,8 +105,8 @@ static inline void cluster_take_ports(struct cluster *cluster, int which)
     memcpy(cluster->held[which], held, sizeof(held));
 }
 
-/* Sets up the identity and options of a server. Its loopback address is derived from the process
- * ID, so that it never gossips with the servers of another test program. */
+/* Sets up the identity and options of a server. The server's loopback address is derived from the
+ * process ID, so that the server never gossips with those of another test program. */
 static inline void cluster_prepare(struct cluster *cluster, int which)
 {
     const unsigned pid = (unsigned)getpid();
@@ -510,7 +510,8 @@ static inline bool has_vote(struct cluster *cluster, int which)
     return place != NULL && place->voter;
 }
 
-/* Returns whether the target server is a voter in both the leader's configuration and its own. */
+/* Returns whether the server `cluster->target` is a voter in both the leader's configuration and
+ * its own. */
 static inline bool target_votes(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);

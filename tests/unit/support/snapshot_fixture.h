@@ -11,7 +11,7 @@
 #include "tests/unit/support/kv_fixture.h"
 
 struct snapshot_fixture {
-    struct fixture store; /* the store itself is store.store */
+    struct fixture store; /* a store fixture; its member `store` is the actual store */
     char path[80];
     struct snapshot_dir *dir;
     struct raft_configuration configuration;

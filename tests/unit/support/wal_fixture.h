@@ -169,8 +169,8 @@ static inline size_t test_payload(raft_index index, raft_term term, uint8_t *out
     return size;
 }
 
-/* Writes the entries first..first+count-1 of `term` in a single write, after truncating the log at
- * `truncate_from` unless that is 0. Returns the result of wal_write. */
+/* Writes the entries first..first+count-1 of `term` in a single write. If `truncate_from` is not 0,
+ * the write first truncates the log at that index. Returns the result of wal_write. */
 static inline int test_log_write(struct test_log *log, raft_index truncate_from, raft_index first,
                                  size_t count, raft_term term)
 {
@@ -250,7 +250,7 @@ static inline void test_log_batch(struct test_log *log, raft_index first, size_t
                                   raft_term term)
 {
     assert_int_equal(test_log_write(log, 0, first, count, term), WAL_OK);
-    /* Waits until all writes are durable or the log has failed. */
+    /* Wait until all writes are durable or the log has failed. */
     test_log_wait(log);
     assert_false(test_log_failed(log));
 }
@@ -354,7 +354,8 @@ static inline size_t test_segment_count(void)
     return test_segments(&last);
 }
 
-/* A copy of all segment files. It represents what a crash at the time of the copy would leave. */
+/* A copy of all segment files. It shows what would be on disk if the process had crashed when the
+ * copy was made. */
 struct test_image {
     uint64_t first_id;
     uint64_t last_id;

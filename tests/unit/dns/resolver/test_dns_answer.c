@@ -475,8 +475,8 @@ static void answers_are_shortened_to_what_the_client_takes(void **state)
     }
 }
 
-/* To shorten a response, the resolver drops metadata TXT records first and answer records second.
- * ask_as checks that no response exceeds the client's buffer size. */
+/* To shorten a response, the resolver first drops the TXT records with node metadata, and only then
+ * answer records. ask_as checks that no response exceeds the client's buffer size. */
 static void metadata_yield_to_answers(void **state)
 {
     size_t size;
@@ -496,7 +496,8 @@ static void metadata_yield_to_answers(void **state)
     answer = ask_as(&fixture.config, "big.node.consul A", false, 0, &size);
     assert_int_equal(count_of(answer, "|an "), 1);
     assert_null(strstr(answer, " tc"));
-    /* If the client asked for the metadata itself, TC makes it retry over TCP. */
+    /* If the client explicitly asked for the metadata, the TC flag makes the client retry over
+     * TCP. */
     answer = ask_as(&fixture.config, "big.node.consul TXT", false, 0, &size);
     assert_non_null(strstr(answer, " tc"));
     answer = ask_as(&fixture.config, "big.node.consul TXT", true, 0, &size);

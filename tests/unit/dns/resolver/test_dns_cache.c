@@ -32,8 +32,8 @@ static size_t answer(struct dns_resolver *resolver, struct dns_zone *zone, const
                                &seed, out, DNS_MESSAGE_BYTES_MAX);
 }
 
-/* Checks that both resolvers give the same response. Each needs its own zone, because the names in
- * a zone store their offsets for compression. */
+/* Checks that both resolvers give the same response. Each resolver needs its own zone, because a
+ * zone's names remember their offsets in the response for name compression. */
 static void expect_equal_answer(struct dns_zone *zone, struct dns_zone *other, const char *question,
                                 uint64_t seed)
 {
@@ -299,9 +299,9 @@ static void services_are_right_whenever_they_are_asked_for(void **state)
     dns_zone_free(other);
 }
 
-/* A service with more instances than one query examines must be cached too, or every query would
- * read all of them from the store. The cache must pick the same random instances as an uncached
- * lookup. */
+/* A query examines only a limited number of instances. A service with more instances must be cached
+ * too, or every query would read all of its instances from the store. The cache must pick the same
+ * random instances as an uncached lookup. */
 static void large_services_are_kept(void **state)
 {
     enum { COUNT = DNS_INSTANCES_MAX + 100, QUESTIONS = 24 };
@@ -379,8 +379,9 @@ static void reverse_names_are_kept(void **state)
     dns_zone_free(zone);
 }
 
-/* Each of many instances has the name of a large, cached service as its address. The work for one
- * query must still be bounded. This test uses the service "huge" from the previous test. */
+/* Many instances have a DNS name as their address, and that name belongs to a large, cached
+ * service. The work for one query must still be bounded. This test uses the service "huge" from the
+ * previous test. */
 static void kept_names_behind_names_are_looked_at_within_a_bound(void **state)
 {
     enum { LED = 40 };

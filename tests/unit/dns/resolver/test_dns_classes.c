@@ -196,8 +196,8 @@ static void labels_have_63_bytes_at_most(void **state)
                         "NOERROR aa rd|an " SIXTY_THREE ".service.consul 0 A 10.0.1.63");
     assert_string_equal(ask(&fixture.config, SIXTY_THREE ".long.service.consul A"),
                         "NOERROR aa rd|an " SIXTY_THREE ".long.service.consul 0 A 10.0.1.63");
-    /* One of the service's two nodes has a name that is too long. It appears in A records but not
-     * as an SRV target. */
+    /* One of the service's two nodes has a name that is too long. That node appears in A records
+     * but not as an SRV target. */
     answer = ask(&fixture.config, "long.service.consul A");
     assert_non_null(strstr(answer, "10.0.1.63"));
     assert_non_null(strstr(answer, "10.0.1.64"));
@@ -218,7 +218,7 @@ static void headers_of_all_kinds(void **state)
     memcpy(query + DNS_HEADER_BYTES, question, sizeof(question) - 1);
     const size_t size = DNS_HEADER_BYTES + sizeof(question) - 1;
 
-    /* Sweep the 16 flag bits. Values with QR set are only sampled. */
+    /* Try all values of the 16 flag bits. Of the values with QR set, try only a sample. */
     for (unsigned flags = 0; flags <= UINT16_MAX; flags += flags < 0x8000 ? 1 : 61) {
         const unsigned opcode = (flags >> DNS_OPCODE_SHIFT) & 0xf;
 
@@ -427,7 +427,7 @@ static void answers_fit_to_the_byte(void **state)
     }
 }
 
-/* Some instances use their node's address, and others have that node's DNS name as their address. A
+/* Some instances use their node's IP address. Others use that node's DNS name as their address. A
  * shortened response must contain the node's A record only once. */
 static void equal_names_are_one_however_they_came_about(void **state)
 {
@@ -465,8 +465,8 @@ static void tcp_answers_end_where_their_length_does(void **state)
     }
 }
 
-/* Each of many instances has the name of a large service as its address. The number of store reads
- * for one query must be bounded. */
+/* Many instances have a DNS name as their address, and that name belongs to a large service. The
+ * number of store reads for one query must be bounded. */
 static void names_behind_names_are_read_within_a_bound(void **state)
 {
     enum {
@@ -552,7 +552,8 @@ static void domains_that_overlap(void **state)
     }
 }
 
-/* If the domain is the root, it includes every name except reverse names. */
+/* If the configured domain is the DNS root, every name except reverse names belongs to the
+ * domain. */
 static void the_root_may_be_the_domain(void **state)
 {
     struct dns_config config = fixture.config;
@@ -569,7 +570,8 @@ static void the_root_may_be_the_domain(void **state)
     assert_string_equal(ask(&config, "x.arpa A"), "SERVFAIL rd ra");
 }
 
-/* The domain must be short enough for names that are derived from it, such as hostmaster.DOMAIN. */
+/* The domain must be short enough that the names derived from it, such as hostmaster.DOMAIN, stay
+ * within the length limit. */
 static void a_domain_may_be_long_but_not_too_long(void **state)
 {
     struct dns_config config = fixture.config;

@@ -55,14 +55,16 @@ static void ids_and_source_ports_are_drawn_anew(void **state)
         equal_ids += i > 0 && memcmp(queries[i].bytes, queries[i - 1].bytes, 2) == 0;
         equal_ports += i > 0 && queries[i].from.sin_port == queries[i - 1].from.sin_port;
     }
-    /* Four chance repeats have a probability of about 65536^-4. */
+    /* Random values may repeat by chance, but four repeats have a probability of only about
+     * 65536^-4. */
     assert_in_range(equal_ids, 0, 3);
     assert_in_range(equal_ports, 0, 3);
 }
 
-/* Sends a query while the first recursor's port is closed, and waits until it reaches the second
- * recursor. The kernel rate-limits the ICMP error for a closed port across all processes, so the
- * query is repeated if the error does not arrive. */
+/* Sends a query while the first recursor's port is closed, and waits until the query reaches the
+ * second recursor. The DNS server learns of the closed port from an ICMP error. The kernel
+ * rate-limits these errors across all processes, so this function repeats the query if
+ * necessary. */
 static int ask_past_a_closed_port(void)
 {
     struct pollfd next = {.fd = recursors[1], .events = POLLIN};
@@ -313,8 +315,9 @@ static void equal_questions_have_a_limit(void **state)
             i++;
             continue;
         }
-        /* The forwarded query happens to have the clients' ID. The server would mistake the next
-         * client query for a forwarding loop, so complete this one and try again. */
+        /* The forwarded query happens to have the same ID as the clients' queries. The server would
+         * mistake the next client query for a forwarding loop, so respond to the forwarded query
+         * and try again. */
         upstream_send(recursors[0], &query, out,
                       upstream_compose(&query, DNS_NXDOMAIN, 0, SLICE_EMPTY, out));
         expect(fds[i], "NXDOMAIN rd ra");
@@ -381,7 +384,8 @@ static void a_recursor_that_is_ourselves_is_left_out(void **state)
     config.recursors[0] = own;
     config.recursor_count = 1;
     assert_int_equal(dns_server_reload(server, &config), 0);
-    /* The query must fail immediately, because the timeout is longer than the test waits. */
+    /* The query must fail immediately. The recursor timeout is so long that this test would give up
+     * first. */
     expect(ask(WWW, 0), SERVFAIL_ANSWER);
     config.recursors[1] = recursor_texts[0];
     config.recursor_count = 2;
@@ -489,8 +493,9 @@ static void recursion_may_be_advertised_without_recursors(void **state)
     expect(ask(WWW, 0), "REFUSED rd");
 }
 
-/* A CNAME from alias.example.org to www.example.org (compressed), the A record of that target, and
- * a record of an unknown type that service responses omit. */
+/* Three records: a CNAME from alias.example.org to www.example.org (compressed), the A record of
+ * www.example.org, and a record of an unknown type. Responses for services omit the third
+ * record. */
 #define CHAIN                                                                                      \
     "\xc0\x0c\0\5\0\1\0\0\0\x3c\0\6\3www\xc0\x12"                                                  \
     "\xc0\x2f\0\1\0\1\0\0\1\x2c\0\4\xc0\0\2\x0a"                                                   \
@@ -547,7 +552,8 @@ static void what_recursors_cannot_tell_leaves_the_bare_alias(void **state)
     }
 }
 
-/* Each host name is looked up once, up to DNS_CHASED_MAX names. The rest get no address record. */
+/* The server looks up each host name once, and at most DNS_CHASED_MAX names in total. The remaining
+ * names get no address record. */
 static void many_host_names_are_asked_for_within_bounds(void **state)
 {
     enum { HOSTS = DNS_CHASED_MAX + 4 };

@@ -15,8 +15,8 @@
 
 #if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
 #define SANITIZED 1
-/* Declared in sanitizer/allocator_interface.h, which some compilers do not ship even though they
- * support the sanitizers. */
+/* This function is declared in sanitizer/allocator_interface.h. Some compilers support the
+ * sanitizers but do not ship that header. */
 extern int __sanitizer_install_malloc_and_free_hooks(void (*malloc_hook)(const volatile void *data,
                                                                          size_t size),
                                                      void (*free_hook)(const volatile void *data));

@@ -1,6 +1,7 @@
-/* Tests the DNS server on a mirror, which is a store that holds only the entries that clients have
- * queried. The first query for a name waits until its entry has been fetched. If a response needs
- * several entries, the server requests them one after another. */
+/* Tests the DNS server on a mirror. A mirror is a client agent's partial copy of the catalog, and
+ * holds only the entries that DNS clients have queried. The first query for a name waits until its
+ * entry has been fetched. If a response needs several entries, the server requests them one after
+ * another. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -26,7 +27,7 @@ static struct dns_server *server;
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static char wants[32 * 1024]; /* the distinct requested entries, as in "service web, node db, " */
 static unsigned want_count;   /* the number of those entries */
-static unsigned repeat_count; /* the number of requests for entries that were listed already */
+static unsigned repeat_count; /* the number of requests for entries that were already in `wants` */
 
 static struct slice mirror_key(char out[300], enum dns_mirror_kind kind, struct slice name)
 {
@@ -66,8 +67,8 @@ static void mirror_want(void *context, enum dns_mirror_kind kind, struct slice n
     pthread_mutex_unlock(&lock);
 }
 
-/* Waits until the server has requested `count` distinct entries. Compares the list with `expected`
- * unless that is NULL. */
+/* Waits until the DNS server has requested `count` distinct mirror entries. Then compares the list
+ * of those entries with `expected`, unless `expected` is NULL. */
 static void expect_wants(unsigned count, const char *expected)
 {
     unsigned seen = 0;
@@ -104,7 +105,8 @@ static void mirror_fill(enum dns_mirror_kind kind, const char *name, const char 
 
 /* --- clients --- */
 
-/* Only a prefix of the response, because the rest of the SOA record contains the current time. */
+/* The start of an NXDOMAIN response. The rest of the SOA record is left out because it contains the
+ * current time. */
 #define NXDOMAIN "NXDOMAIN aa rd|ns consul 0 SOA ns.consul hostmaster.consul"
 
 static void start(uint64_t wait_ms)
@@ -180,7 +182,7 @@ static bool is_silent(int fd)
 
 /* --- tests --- */
 
-/* A query must wait until its own entry is marked as complete, even if the store already has
+/* A query must wait until its mirror entry is marked as complete, even if the store already has
  * matching records. */
 static void a_first_question_waits_for_its_service(void **state)
 {
@@ -231,8 +233,8 @@ static void what_does_not_exist_is_known_as_well(void **state)
     (void)close(fd);
 }
 
-/* The address of a service is the name of a node, and that node's address is the name of another
- * service. */
+/* A service has a node's DNS name as its address. That node in turn has another service's DNS name
+ * as its address. */
 static void every_name_on_the_way_is_asked_for(void **state)
 {
     (void)state;
@@ -299,8 +301,7 @@ static void addresses_have_the_names_that_the_owner_says(void **state)
     (void)close(fd);
 }
 
-/* If the entry never arrives, the query must fail soon enough for the client to receive the
- * failure. */
+/* If the mirror entry never arrives, the query must fail before the client has given up. */
 static void a_wait_has_an_end(void **state)
 {
     (void)state;
@@ -313,7 +314,8 @@ static void a_wait_has_an_end(void **state)
     (void)close(fd);
 }
 
-/* A busy mirror ignores a request, so a query must repeat it for as long as it waits. */
+/* A busy mirror ignores requests for entries. The DNS server must therefore repeat its request for
+ * as long as a query is waiting. */
 static void a_waiting_query_repeats_its_request(void **state)
 {
     unsigned repeats = 0;
@@ -374,8 +376,8 @@ static void who_leaves_waits_no_more(void **state)
     (void)close(fd);
 }
 
-/* The mirror keeps the entries that are in use. Every query must therefore count as a use, even if
- * it is served from a thread's cache. */
+/* The mirror keeps the entries that are in use. Every query must therefore count as a use of its
+ * entry, even if the response comes from a thread's cache. */
 static void each_question_counts_as_asking(void **state)
 {
     (void)state;

@@ -238,8 +238,8 @@ static void what_is_no_query_ends_the_connection(void **state)
     }
 }
 
-/* This includes datagrams that are large enough to be fragmented. Any bytes after the question are
- * ignored. */
+/* The sizes include datagrams that are large enough to be fragmented. The server ignores any bytes
+ * after the question. */
 static void datagrams_of_all_sizes_are_answered(void **state)
 {
     enum { DATAGRAM_BYTES_MAX = 65507 };
@@ -332,8 +332,8 @@ static void one_client_has_a_limit_of_connections(void **state)
     }
 }
 
-/* When several clients have used up all connection slots, a new connection replaces the one that
- * has been idle longest. */
+/* When several clients together have reached the server's connection limit, a new connection
+ * replaces the one that has been idle longest. */
 static void the_longest_idle_connection_makes_room(void **state)
 {
     enum { CLIENTS = DNS_TCP_CONNS_MAX / DNS_TCP_CONNS_PER_CLIENT };
@@ -371,8 +371,9 @@ static void the_longest_idle_connection_makes_room(void **state)
     }
 }
 
-/* The server has no free descriptor and no idle connection to close. It must still accept and drop
- * a new client, because otherwise the listener would stay readable and the thread would spin. */
+/* The server has no free descriptor and no idle connection to close. It must still accept a new
+ * connection and close it at once. Otherwise the listener would stay readable and the thread would
+ * spin. */
 static void without_descriptors_a_client_is_let_go(void **state)
 {
     const struct sockaddr_in address = {.sin_family = AF_INET,
@@ -594,7 +595,7 @@ static void a_taken_port_is_an_error_that_names_the_address(void **state)
  * already bound. */
 static void any_port_is_one_that_nobody_has(void **state)
 {
-    /* These numbers produced a collision in nearly every run before the fix. */
+    /* Before the fix, these counts produced a port collision in nearly every run. */
     enum { OTHERS = 200, STARTS = 300 };
     struct errmsg err = {""};
     const struct dns_options options = {.store = fixture.store,

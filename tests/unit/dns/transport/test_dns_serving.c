@@ -26,7 +26,7 @@ enum { WAIT_MS = 60000, SILENCE_MS = 60, IDLE_MS = 250, START_TRIES = 20 };
 
 static struct dns_fixture fixture;
 static struct dns_server *server;
-/* number of times that the server has requested a confirmation that the store is up to date */
+/* how often the DNS server has asked for confirmation that its store is up to date */
 static atomic_uint confirmations;
 
 static uint64_t now_ms(void)
@@ -165,7 +165,8 @@ static bool is_silent(int fd)
     return poll(&wait, 1, SILENCE_MS) == 0;
 }
 
-/* Waits until the server has requested `count` confirmations in total. */
+/* Waits until the DNS server has asked `count` times in total for confirmation that its store is up
+ * to date. */
 static void wait_for_confirmations(unsigned count)
 {
     for (int i = 0; i < WAIT_MS && atomic_load(&confirmations) < count; i++) {
@@ -176,8 +177,9 @@ static void wait_for_confirmations(unsigned count)
 
 /* --- staleness --- */
 
-/* With allow_stale set to false, a query waits for a confirmation that started after the query
- * arrived. The confirmation for an earlier query is not enough. */
+/* If allow_stale is false, a query waits until the store is confirmed to be up to date. That
+ * confirmation must have been requested after the query arrived. A confirmation for an earlier
+ * query is not enough. */
 static void questions_wait_for_their_own_confirmation(void **state)
 {
     static const int types[] = {SOCK_DGRAM, SOCK_STREAM};
@@ -242,7 +244,8 @@ static void without_a_confirmation_questions_fail(void **state)
     wait_for_confirmations(1);
     dns_server_confirm(server, dns_server_confirm_wanted(server), false);
     expect(fd, SOCK_DGRAM, FAILURE);
-    /* A query that does not use the store needs no confirmation. */
+    /* A query that does not use the store does not wait for the store to be confirmed as up to
+     * date. */
     ask(fd, SOCK_DGRAM, "www.example.org A");
     expect(fd, SOCK_DGRAM, "REFUSED rd");
     (void)close(fd);
@@ -255,8 +258,9 @@ static void without_a_confirmation_questions_fail(void **state)
     exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, FAILURE);
 }
 
-/* The number of waiting queries is limited both in total and per client, over UDP and TCP together.
- * A query above either limit fails immediately, and the waiting ones still get their responses. */
+/* The number of waiting queries is limited both in total and per client. UDP and TCP queries count
+ * together. A query that exceeds either limit fails immediately. The queries that are already
+ * waiting still get their responses. */
 static void what_waits_has_a_bound(void **state)
 {
     static const char *const addresses[] = {"127.0.0.1", "127.0.0.2", "127.0.0.3"};
@@ -325,8 +329,9 @@ static void who_leaves_waits_no_more(void **state)
     (void)close(staying);
 }
 
-/* If the store is older than max_stale, a query waits for a confirmation and fails without one.
- * Otherwise it gets an immediate response. */
+/* If the store is older than max_stale, a query waits until the store is confirmed to be up to
+ * date, and fails if no confirmation comes. With a more recent store, the query gets an immediate
+ * response. */
 static void only_a_store_that_is_too_old_is_confirmed(void **state)
 {
     struct dns_config config = fixture.config;
@@ -381,7 +386,7 @@ static void all_is_counted(void **state)
 
     (void)state;
     start(&fixture.config, false, 0, "127.0.0.1", NULL);
-    dns_server_set_fresh(server, 1); /* The store is as old as the machine's uptime. */
+    dns_server_set_fresh(server, 1); /* The store was last up to date when the machine booted. */
     exchange("127.0.0.1", SOCK_DGRAM, N1_QUESTION, N1_ANSWER);
     exchange("127.0.0.1", SOCK_STREAM, N1_QUESTION, N1_ANSWER);
     exchange("127.0.0.1", SOCK_DGRAM, "www.example.org A", "REFUSED rd");

@@ -1,6 +1,6 @@
-/* Tests the use of c-ares for queries to recursors, including that its own retry, caching and
- * rewriting features stay disabled. Covers datagram sizes, error codes, truncation, broken TCP
- * connections, timeouts, and running out of descriptors or memory. */
+/* Tests how the DNS server uses c-ares for queries to recursors. The library's own retry, caching
+ * and rewriting features must stay disabled. The tests cover datagram sizes, error codes,
+ * truncation, broken TCP connections, timeouts, and running out of descriptors or memory. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -194,8 +194,8 @@ static void a_failure_without_its_question_leads_to_the_next(void **state)
     expect(fd, WWW_ANSWER);
 }
 
-/* The query ends before its type and class, which then count as zero. A response with a type and
- * class of zero must match it. */
+/* The query is cut off before its type and class, so both count as zero. The server must accept a
+ * response whose type and class are zero. */
 static void an_answer_to_half_a_question_is_taken(void **state)
 {
     uint8_t out[DNS_UDP_BYTES_DEFAULT];
@@ -418,11 +418,13 @@ static void channels_used_again_have_new_ports(void **state)
         equal += i > 0 && (queries[i].from.sin_port == queries[i - 1].from.sin_port ||
                            memcmp(queries[i].bytes, queries[i - 1].bytes, 2) == 0);
     }
-    assert_in_range(equal, 0, 3); /* Four chance repeats have a probability of about 28000^-4. */
+    /* Random values may repeat by chance, but four repeats have a probability of only about
+     * 28000^-4. */
+    assert_in_range(equal, 0, 3);
 }
 
-/* Mixes UDP, TCP and host name lookups, with more concurrent queries than the pool of idle channels
- * holds. */
+/* Mixes UDP queries, TCP queries and host name lookups. There are more concurrent queries than idle
+ * c-ares channels in the pool. */
 static void many_questions_of_all_kinds_are_answered(void **state)
 {
     enum { MANY = DNS_CHANNELS_IDLE_MAX + 36 };
@@ -468,9 +470,9 @@ static int free_descriptor(void)
     return fd;
 }
 
-/* Sends more UDP queries than the pool of idle channels holds. The slot of the last one is then
- * reused for a TCP query, whose socket gets the same descriptor number as the earlier UDP
- * socket. */
+/* Sends more UDP queries than the pool has idle c-ares channels. A TCP query then reuses the
+ * server's slot for the last UDP query. Its socket gets the same descriptor number that the UDP
+ * socket had. */
 static void streams_are_no_datagrams_with_the_descriptor_of_one(void **state)
 {
     enum { QUESTIONS = DNS_CHANNELS_IDLE_MAX + 1, FILLERS_MAX = 4 * QUESTIONS };
@@ -598,7 +600,8 @@ static void responses_are_not_cached(void **state)
     }
 }
 
-/* c-ares 1.34 would reject the name, replace the cookie and encode the response differently. */
+/* If c-ares 1.34 parsed these messages, it would reject the name, replace the cookie and encode the
+ * response differently. */
 static void messages_pass_over_tcp_unchanged_even_byte_by_byte(void **state)
 {
     static const char framed[] = "\0\x43\0\7\1\0\0\1\0\0\0\0\0\1"

@@ -1,6 +1,6 @@
-/* Tests the agent against a fake replica that is only a store (http_fixture.h). The tests cover
- * what the agent writes to the catalog, what it persists on disk, and which copy wins when the two
- * differ. */
+/* Tests the agent against a fake replica that has a store but no Raft (http_fixture.h). The tests
+ * cover what the agent writes to the catalog, what it persists on disk, and which copy wins when
+ * the two differ. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -280,8 +280,8 @@ static void a_ttl_that_lapses_turns_critical(void **state)
                         "critical: TTL expired (last output before timeout follows): ok");
 }
 
-/* A check's output may differ on every run, for example if it contains a response time. That alone
- * must not cause a catalog write per run. */
+/* A check's output may differ on every run, for example if it contains a response time. A change of
+ * the output alone must not cause a catalog write on every run. */
 static void a_changed_output_alone_waits(void **state)
 {
     struct fixture *fixture = *state;
@@ -709,7 +709,8 @@ static void registrations_survive_a_restart(void **state)
     assert_int_equal(maintenance->type, AGENT_CHECK_MAINTENANCE);
 }
 
-/* Returns the modify index of check `id` in the catalog, which rises with every visible change. */
+/* Returns the modify index of check `id` in the catalog. The index rises with every visible
+ * change. */
 static uint64_t checks_index(struct fixture *fixture, const char *id)
 {
     struct catalog_check check;
@@ -772,7 +773,8 @@ static void checks_keep_their_status_over_a_restart(void **state)
                         "passing: All checks passing.");
     for (int kept = 1; kept >= 0; kept--) {
         agent_shut(fixture);
-        /* The status also survives if it was never saved, as happens when the disk is full. */
+        /* The status also survives if the agent never saved it to disk, for example because the
+         * disk was full. */
         if (!kept) {
             char command[128];
 
@@ -794,8 +796,8 @@ static void checks_keep_their_status_over_a_restart(void **state)
     assert_string_equal(catalog_check_says(fixture, "node1", "service:s"), "critical: ");
 }
 
-/* An agent that started without its persisted registrations would remove all of them from the
- * catalog. */
+/* The start must fail if the persisted registrations cannot be read. An agent that started without
+ * them would remove all of them from the catalog. */
 static void a_folder_that_cannot_be_read_is_an_error(void **state)
 {
     struct fixture *fixture = *state;
@@ -807,7 +809,7 @@ static void a_folder_that_cannot_be_read_is_an_error(void **state)
     assert_true(rmdir(path) == 0 && mknod(path, S_IFREG | 0600, 0) == 0);
     assert_int_equal(agent_try_open(fixture, &err), AGENT_EINTERNAL);
     assert_non_null(strstr(err.text, "/checks: Not a directory"));
-    agent_shut(fixture); /* Release what the failed start left on the loop. */
+    agent_shut(fixture); /* Release the handles that the failed start left on the event loop. */
 }
 
 /* With EnableTagOverride, tags that were changed in the catalog while the agent was down win over
@@ -999,7 +1001,8 @@ static void a_change_can_be_waited_for_until_the_catalog_has_it(void **state)
     assert_false(agent_wait_synced(fixture->agent, &first.waiter)); /* Nothing is pending. */
     hold_service(fixture, "{\"Name\":\"s\",\"Port\":1}");
     assert_true(agent_wait_synced(fixture->agent, &first.waiter));
-    /* The first waiter does not wait for the next two changes, which are made after it started. */
+    /* The next two changes are made after the first waiter has started, so it does not wait for
+     * them. */
     must_register_service(fixture, "{\"Name\":\"s\",\"Port\":2}");
     must_register_service(fixture, "{\"Name\":\"t\"}");
     assert_true(agent_wait_synced(fixture->agent, &second.waiter));
@@ -1017,8 +1020,8 @@ static void a_change_can_be_waited_for_until_the_catalog_has_it(void **state)
     assert_string_equal(catalog_says(fixture, "node1", "s"), "s s  2");
 }
 
-/* Regression test: an agent that was killed right after it confirmed a registration lost the
- * service. */
+/* Regression test: the agent lost a service if it was killed right after it had acknowledged the
+ * registration. */
 static void a_change_can_be_waited_for_until_it_is_on_disk(void **state)
 {
     struct fixture *fixture = *state;
@@ -1086,9 +1089,9 @@ static void the_agent_can_go_with_commands_on_their_way(void **state)
     fixture->http.replica.hold = false;
 }
 
-/* Regression test: without a leader, a write can fail during a catalog read and make the next full
- * sync due. The sync timer then rearmed itself endlessly with a time in the past, and the process
- * hung. */
+/* Regression test: without a leader, a write can fail while a catalog read is pending. The failure
+ * makes the next full sync due. The sync timer then rearmed itself endlessly with a time in the
+ * past, and the process hung. */
 static void a_comparison_that_is_due_during_another_waits_for_it(void **state)
 {
     struct fixture *fixture = *state;

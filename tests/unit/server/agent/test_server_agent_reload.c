@@ -26,9 +26,9 @@ static int teardown(void **state)
     return 0;
 }
 
-/* Regression test: a check without a name aborted the reload in the middle of the list. Earlier
- * definitions had already been applied, and later ones were removed even though both the old and
- * the new configuration contained them. */
+/* Regression test: a check without a name aborted the reload in the middle of the list of
+ * definitions. The definitions before that check had already been applied. Those after it were
+ * removed, even though both the old and the new configuration contained them. */
 static void a_failed_reload_leaves_all_as_it_was(void **state)
 {
     struct fixture *fixture = *state;

@@ -132,7 +132,7 @@ static void test_duration_format_and_parse_are_inverse(void **state)
 
         duration_format(ns, text, sizeof(text));
         if (!duration_parse(slice_from_text(text), &again, &err) || again != ns) {
-            /* Fractions are parsed in floating point, which still represents several hours in
+            /* Fractions are parsed in floating point. A double can still hold several hours in
              * nanoseconds exactly. */
             fail_msg("%lld printed as %s read as %lld", (long long)ns, text, (long long)again);
         }

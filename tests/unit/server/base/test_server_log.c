@@ -101,7 +101,7 @@ static void test_a_long_text_is_cut_to_one_line(void **state)
     assert_ptr_equal(strchr(text, '\n'), text + size - 1);
 }
 
-/* The last event that the log tap received. */
+/* The last event that the log passed to its tap callback. */
 struct tapped {
     size_t fields;
     size_t message_bytes;

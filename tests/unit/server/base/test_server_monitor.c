@@ -1,5 +1,5 @@
-/* Tests the log monitor. Each client receives the events at or above its level, from all threads
- * and in order, and is notified of the number of dropped events. */
+/* Tests the log monitor. Each client receives the events at or above its log level, from all
+ * threads and in order. If events are dropped, the client is told how many. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -73,7 +73,8 @@ static void on_timer(uv_timer_t *timer)
     (void)timer;
 }
 
-/* Runs the loop once. A dummy timer keeps the loop alive, because the monitor alone does not. */
+/* Runs one event loop iteration. The monitor alone does not keep the loop alive, so a dummy timer
+ * does. */
 static void turn(uv_loop_t *loop)
 {
     uv_timer_t timer;

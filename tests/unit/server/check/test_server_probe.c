@@ -402,8 +402,8 @@ static void probe_gives_up_on_silence(void **state)
         peer.answer = cases[i].answer;
         peer.stalls = true;
         (void)snprintf(url, sizeof(url), "http://127.0.0.1:%u/", (unsigned)peer.port);
-        /* 200 ms is normally enough to receive the partial response. If it is not, the check still
-         * times out, which is the expected result. */
+        /* 200 ms is normally enough to receive the partial response. If the response arrives later,
+         * the check times out all the same, as the test expects. */
         const struct probe_spec spec = {.http = slice_from_text(url), .timeout_ms = 200};
         run(&peer, &spec, &outcome);
         assert_int_equal(outcome.status, PROBE_CRITICAL);

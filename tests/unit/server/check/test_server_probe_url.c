@@ -46,8 +46,8 @@ static void a_url_has_parts(void **state)
     }
 }
 
-/* The Location header is resolved against the request URL, as in Go's HTTP client. A relative
- * location used to be requested as if it were a complete URL. */
+/* The Location header is resolved against the request URL, as in Go's HTTP client. Regression test:
+ * the probe treated a relative location as a complete URL. */
 static void a_redirect_leads_where_rfc_3986_says(void **state)
 {
     static const struct {

@@ -103,8 +103,8 @@ static void the_exit_status_is_the_checks(void **state)
     }
 }
 
-/* The server raises its own open file limit to the system's maximum, so a script needs a separate
- * limit. */
+/* The server raises its own limit on open files to the system's maximum. A script must get a
+ * separate limit instead of inheriting the server's. */
 static void a_script_may_open_as_many_files_as_it_is_given(void **state)
 {
     json_t *args = shell("until [ $(ulimit -n) = 123 ]; do sleep 0.01; done; ulimit -n");

@@ -123,8 +123,8 @@ static void an_address_is_taken_apart_as_in_go(void **state)
 }
 
 /* Regression test: -cleanup-dead-servers=1 was rejected, and a number that overflows 64 bits was
- * read as the maximum. Commands with an accepted value fail here only because there is no
- * server. */
+ * read as the maximum value. If its value is accepted, a command still fails in this test, because
+ * there is no server. */
 static void autopilot_takes_the_values_that_go_takes(void **state)
 {
     static char address[] = "-http-addr=unix:///nowhere";

@@ -380,7 +380,7 @@ static void test_flags_follow_go_syntax(void **state)
     }
 }
 
-/* As in Consul, one entry may list several recursors or use an address template. */
+/* As in Consul, one entry of `recursors` may list several addresses or use an address template. */
 static void test_recursors_are_words_of_their_entries(void **state)
 {
     struct config *config = NULL;
@@ -575,8 +575,8 @@ static void test_later_sources_win_and_lists_are_joined(void **state)
     config_free(config);
 }
 
-/* A typical Patroni service definition uses mixed key spellings, as real deployments do. Loading
- * must normalize them to snake case. */
+/* This typical Patroni service definition spells its keys in different styles, as real deployments
+ * do. Loading must convert all keys to snake case. */
 static void test_service_definitions_get_one_spelling(void **state)
 {
     struct config *config = NULL;

@@ -1,5 +1,5 @@
-/* Tests filter expressions. The expected result of each expression was taken from Consul 1.8.7 with
- * the same node or service instance. */
+/* Tests filter expressions. The expected result of each expression was recorded from Consul 1.8.7,
+ * using the same node or service instance. */
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,5 +1,6 @@
-/* Tests a client agent that relays HTTP requests to two servers. Its clients must receive the same
- * bytes as from a server, and the failure of a server must affect them as little as possible. */
+/* Tests a client agent that relays HTTP requests to two servers. The agent's clients must receive
+ * the same bytes as they would directly from a server. The failure of a server must affect the
+ * clients as little as possible. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -176,7 +177,8 @@ static void test_waiting_query_moves_on_when_its_server_dies(void **state)
     client_close(&client);
 }
 
-/* Makes the server's end of the agent's connection drop every packet, as an outage does. */
+/* Simulates a network outage. The server's end of the connection to the agent drops every
+ * packet. */
 static void drop_packets(const struct relay_server *server)
 {
     struct sock_filter drop = BPF_STMT(BPF_RET | BPF_K, 0);
@@ -309,8 +311,8 @@ static void test_requests_wait_for_a_server(void **state)
     client_send(fixture, &reading, GET("/v1/kv/a"));
     client_expect(fixture, &reading, "\r\n\r\nNo known Consul servers", 1);
     assert_true(uv_hrtime() / 1000000 - begin_ms >= RELAY_HOLD_MS - 5);
-    /* A blocking query is held even longer, because its client would otherwise retry in a tight
-     * loop. */
+    /* The agent waits even longer before it fails a blocking query, because the client would
+     * otherwise retry in a tight loop. */
     client_expect(fixture, &watching, "\r\n\r\nNo known Consul servers", 1);
     assert_true(uv_hrtime() / 1000000 - begin_ms >= UPSTREAM_HOLD_MS_MIN - 5);
     client_close(&reading);
@@ -336,9 +338,9 @@ static void test_stopping_agent_answers_waiting_queries(void **state)
     client_close(&client);
 }
 
-/* The agent leaves a server that is cut off from the leader, and then stays with the other server.
- * Both servers share the fixture's single replica, so the test clears the failure once the agent
- * has left. */
+/* The agent switches away from a server that is cut off from the leader, and then stays with the
+ * other server. Both servers share the fixture's single replica, so the test clears the failure
+ * once the agent has switched. */
 static void test_server_without_a_leader_is_left(void **state)
 {
     struct relay *relay = *state;

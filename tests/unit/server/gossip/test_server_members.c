@@ -266,7 +266,8 @@ static void a_node_is_its_id_whatever_it_is_called(void **state)
     assert_int_equal(membership_at(watcher->membership, 1)->serf_port, PORT + 1);
 }
 
-/* Otherwise a node started from a copy of a server's data directory could replace that server. */
+/* If two live nodes have the same ID, the first one counts. Otherwise a node started from a copy of
+ * a server's data directory could replace that server. */
 static void of_two_living_nodes_with_one_id_the_first_counts(void **state)
 {
     struct pond *pond = *state;

@@ -15,8 +15,8 @@
 
 /* --- request smuggling --- */
 
-/* A request that a proxy in front of the server might frame differently is rejected. The bytes that
- * follow it are not treated as another request. */
+/* The server rejects a request if a proxy in front of it might disagree about where the request
+ * ends. The remaining bytes are not treated as another request. */
 static void test_ambiguous_framing_is_refused(void **state)
 {
     static const struct {
@@ -205,7 +205,8 @@ static void test_unwanted_bodies_do_not_spoil_the_connection(void **state)
 
 /* --- limits --- */
 
-/* Consul 1.8 checked only Content-Length (CVE-2025-11374). */
+/* The size limit also applies to chunked bodies. Consul 1.8 checked only Content-Length
+ * (CVE-2025-11374). */
 static void test_chunked_bodies_are_limited_by_what_arrives(void **state)
 {
     enum { CHUNK_BYTES = 0x8000 };
@@ -253,10 +254,11 @@ static void test_few_archives_are_taken_in_at_once(void **state)
     client_send(fixture, &late, "GET /v1/kv/a HTTP/1.1\r\nHost: x\r\n\r\n");
     client_expect(fixture, &late, "HTTP/1.1 404 ", 1);
 
-    /* A slot is released when its client disconnects in the middle of the body. */
+    /* An upload stops counting against the limit when its client disconnects in the middle of the
+     * body. */
     client_close(&senders[0]);
     turn_until(fixture, fixture->server.http->archives < HTTP_ARCHIVES_MAX);
-    /* A slot is also released after the response, which is always 404 in this fixture. */
+    /* An upload also stops counting after its response, which is always 404 in this fixture. */
     for (unsigned i = 1; i <= 2 * HTTP_ARCHIVES_MAX; i++) {
         client_open(fixture, &body);
         client_send(fixture, &body, empty);
@@ -363,8 +365,8 @@ static void test_too_many_connections_of_one_client_are_told(void **state)
     }
 }
 
-/* The server drops new connections while it has no file descriptors, and serves them again once it
- * has some. */
+/* The server drops new connections while it has no free file descriptors, and accepts connections
+ * again once it has some. */
 static void test_running_out_of_descriptors_is_survived(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -531,8 +533,8 @@ static void test_without_a_leader_reads_and_writes_fail_and_stale_goes_on(void *
     client_close(&client);
 }
 
-/* A timeout does not prove that the data is still current. A server that lost its leader during the
- * wait must return an error. */
+/* When a blocking query times out, its data is not necessarily still current. A server that lost
+ * its leader during the wait must return an error. */
 static void test_a_wait_that_ends_without_a_leader_is_an_error(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -540,7 +542,7 @@ static void test_a_wait_that_ends_without_a_leader_is_an_error(void **state)
 
     client_open(fixture, &client);
     client_send(fixture, &client, "GET /v1/kv/a?index=99&wait=50ms HTTP/1.1\r\nHost: x\r\n\r\n");
-    /* The wait cannot expire in the loop iteration that parks the query. */
+    /* The wait cannot expire in the same loop iteration in which the query starts to block. */
     turn_until(fixture, watch_table_count(fixture->server.watches) == 1);
     fixture->replica.failure = REPLICA_ENOLEADER;
     client_expect(fixture, &client, "No cluster leader", 1);
@@ -617,7 +619,7 @@ static void test_draining_answers_what_is_there_and_closes(void **state)
 
 /* --- memory use of blocking queries --- */
 
-/* A parked connection should need about 1 KiB in addition to its socket. */
+/* A connection with a waiting blocking query should need about 1 KiB in addition to its socket. */
 static void test_a_parked_connection_is_small(void **state)
 {
     struct http_fixture *fixture = *state;

@@ -17,7 +17,7 @@
 
 struct framing_case {
     const char *name;     /* describes the case and its outcome */
-    const char *request;  /* the test sends FOLLOW after it */
+    const char *request;  /* the test sends this request and then the request FOLLOW */
     const char *status;   /* status of the first response */
     const char *expected; /* text that must occur in the responses, or NULL */
     bool closes;          /* the connection closes after the first response, so FOLLOW gets none */
@@ -298,8 +298,8 @@ static void a_body_that_will_be_refused_is_not_told_to_come(void **state)
     client_close(&client);
 }
 
-/* After a final response the client need not send the body, so the server cannot tell whether the
- * next bytes are a body or a request. */
+/* The client sent "Expect: 100-continue". After a final response, that client need not send the
+ * body. The server therefore cannot tell whether the next bytes are a body or a request. */
 static void a_response_before_an_expected_body_closes_the_connection(void **state)
 {
     static const char *const starts[] = {
@@ -482,8 +482,8 @@ static void each_state_of_a_connection_has_its_time(void **state)
     }
 }
 
-/* The responses do not fit into the socket buffers. The rest stays in memory only until the write
- * timeout. */
+/* The responses do not fit into the socket buffers. The server keeps the unsent part in memory only
+ * until the write timeout expires. */
 static void who_does_not_read_its_answer_is_closed(void **state)
 {
     enum { COUNT = 16, BYTES = 512 * 1024 };

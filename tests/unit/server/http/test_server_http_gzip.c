@@ -1,6 +1,6 @@
-/* Tests gzip compression of responses: how Accept-Encoding is interpreted, that the content is the
- * same with and without gzip for any size, framing and client speed, and that the number of
- * compressors is bounded. */
+/* Tests gzip compression of responses and the interpretation of Accept-Encoding. The content must
+ * be the same with and without gzip, for any size, framing and client speed. The number of
+ * compressors must be bounded. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -78,8 +78,8 @@ static void accept_encoding_is_read_as_consul_does(void **state)
         {"\"gzip\"", false},
         {"gzip\xa0", false},
         {"\tgzip\t", true},
-        /* Consul accepts the following values. By RFC 9110 they either decline gzip or have an
-         * invalid weight. */
+        /* Consul compresses its response for the following values. According to RFC 9110, they
+         * either decline gzip or have an invalid weight. */
         {"gzip;Q=0", false},
         {"gzip;q=0;x=1", false},
         {"gzip;q=0;", false},
@@ -247,8 +247,8 @@ static bool has_line(const struct answer *answer, const char *line)
     return at != NULL && at[-1] == '\n';
 }
 
-/* Appends the chunks that start at `at` to `out`. Returns the position after the last chunk, or
- * NULL if that chunk has not arrived yet. */
+/* Decodes the HTTP chunks that start at `at` and appends their data to `out`. Returns the position
+ * after the final chunk, or NULL if that chunk has not arrived yet. */
 static const char *take_chunks(const char *at, const char *end, struct buffer *out)
 {
     for (;;) {
@@ -661,8 +661,8 @@ static void ask_and_stall(struct http_fixture *fixture, struct client *client, c
     http_conn_set_deadline(fixture->server.http->conns, 3600 * 1000);
 }
 
-/* For a stalled client, the rest of the listing is copied uncompressed and the store snapshot is
- * released. The stream retains its compressor and a bounded amount of compressed output. */
+/* When a client stalls, the server copies the rest of the listing uncompressed and releases its
+ * store snapshot. The response keeps its compressor and a bounded amount of compressed output. */
 static void a_slow_reader_of_gzip_keeps_no_snapshot_and_gets_all_of_it_in_the_end(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -718,7 +718,8 @@ static void when_all_compressors_are_in_use_answers_go_as_they_are(void **state)
     expect_answer(fixture, &other, false, &answer);
     assert_false(answer.gzip);
     assert_int_equal(answer.body.size, 200000);
-    /* A small response is compressed in one step, which still works. */
+    /* A small response is compressed in one step, so it is still compressed while all compressors
+     * are in use. */
     ask(fixture, &other, "GET /v1/kv/long/00000/x", takes_gzip);
     expect_answer(fixture, &other, false, &answer);
     assert_true(answer.gzip);

@@ -175,8 +175,9 @@ static void fill(struct http_fixture *fixture)
     free(value);
 }
 
-/* Runs one case. With `held`, no read or write completes before the client closes its side. With
- * `late`, the server first does all the work that it can. */
+/* Runs one case. If `held` is set, no read or write completes before the client closes its sending
+ * side. If `late` is set, the client closes its side only after the server has done all the work
+ * that it can. */
 static void run(struct http_fixture *fixture, const struct half_case *half, bool held, bool late)
 {
     struct client client;

@@ -61,7 +61,8 @@ static void reads_and_writes_are_limited_each_by_its_own_rate(void **state)
     limits(fixture)->enforced = true;
     expect(fixture, PUT_KEY, 200, "true");
     expect(fixture, PUT_KEY, 200, "true");
-    expect(fixture, PUT_KEY, 503, LATER); /* Only this server, the leader, can write. */
+    /* 503 means "retry later": this server is the leader, so no other can write. */
+    expect(fixture, PUT_KEY, 503, LATER);
     expect(fixture, GET_KEY, 200, "LockIndex");
     expect(fixture, GET_KEY, 200, "LockIndex");
     expect(fixture, GET_KEY, 429, ELSEWHERE);

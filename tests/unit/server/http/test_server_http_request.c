@@ -145,7 +145,8 @@ static void test_unsigned_numbers_fail_with_gos_words(void **state)
     }
 }
 
-/* A request set up as a connection would do it, and the status from parsing its target. */
+/* A request, initialized as for a real connection, and the status that parsing its target
+ * returned. */
 struct parsed {
     struct http_conn conn;
     int status;

@@ -1,6 +1,6 @@
-/* Tests long KV listings, which are sent while they are read, and blocking queries that wake
- * together. Each response must be complete and come from one store snapshot. No client may consume
- * unbounded time, memory or snapshots. */
+/* Tests long KV listings, which the server sends while it is still reading them from the store.
+ * Also tests blocking queries that wake together. Each response must be complete and come from one
+ * store snapshot. No client may consume unbounded time, memory or snapshots. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -15,7 +15,8 @@ enum {
     LONG_COUNT = 3000, /* more entries than one chunk of a listing covers */
     LONG_VALUE_BYTES = 1024,
     DELETED_COUNT = 20000, /* more deletions than one chunk of a listing covers */
-    /* The encoded values exceed what the server copies for a client that does not read. */
+    /* The encoded values are larger than the most that the server buffers for a client that does
+     * not read. */
     HUGE_COUNT = 140,
     HUGE_VALUE_BYTES = 512 * 1024,
 };
@@ -52,8 +53,8 @@ static void put_many(struct http_fixture *fixture, int count, size_t value_bytes
     free(value);
 }
 
-/* Shrinks the listener's send buffer, which connections inherit. A client that does not read then
- * stalls early, whatever the kernel's settings are. */
+/* Shrinks the listener's send buffer. Accepted connections inherit that size, so a client that does
+ * not read stalls early, whatever the kernel's settings are. */
 static int small_setup(void **state)
 {
     const int rc = setup(state);
@@ -370,7 +371,8 @@ static void many_deletions_are_looked_through_in_pieces(void **state)
         client_forget(&client);
     }
 
-    /* A blocking query parks after it has scanned the tombstones, and the next change wakes it. */
+    /* A blocking query starts to wait after it has scanned the tombstones, and the next change
+     * wakes it. */
     (void)snprintf(request, sizeof(request),
                    "GET /v1/kv/long/?recurse&index=%llu&wait=600s HTTP/1.1\r\nHost: x\r\n\r\n",
                    (unsigned long long)deleted);
@@ -575,8 +577,9 @@ static void ask_and_stop(struct http_fixture *fixture, struct client *client, co
     client_send(fixture, client, ask_list);
 }
 
-/* Regression test: a thousand slow readers from one client kept all other clients waiting for a
- * minute. The next free snapshot must go to the address that holds the fewest. */
+/* Regression test: one client with a thousand slow connections kept all other clients waiting for a
+ * minute. The number of store snapshots for listings is limited. The next free snapshot must go to
+ * the client address that holds the fewest. */
 static void a_client_with_many_listings_keeps_no_other_waiting(void **state)
 {
     enum { SLOW = 6, HOLDERS = 2, OTHERS = HTTP_STREAMS_MAX - HOLDERS };
@@ -614,8 +617,9 @@ static void a_client_with_many_listings_keeps_no_other_waiting(void **state)
     buffer_deinit(&body);
 }
 
-/* Regression test: when the memory for copied listings was exhausted, the server closed the next
- * client that needed a copy instead of the client that held the most. */
+/* Regression test: the server copies a listing into memory if the client stalls. When that memory
+ * was exhausted, the server disconnected the next client that needed a copy. It must disconnect the
+ * client that uses the most memory instead. */
 static void who_has_most_copied_pays_when_it_is_too_much(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -634,7 +638,7 @@ static void who_has_most_copied_pays_when_it_is_too_much(void **state)
     http->stream_copied_bytes += others;
     stream->copies = true;
     http_turn_start(http);
-    /* Do not read from the hoarder yet, or it might receive its whole listing. */
+    /* Do not read on the `hoarder` client yet, or that client might receive its whole listing. */
     turn_until(fixture, http->conn_count == 1);
     client_expect_close(fixture, &hoarder);
     expect_chunks(fixture, &client, &body);
@@ -790,7 +794,7 @@ static void a_large_value_is_encoded_once_for_all_its_waiters(void **state)
     free(value);
 }
 
-/* --- slots for snapshot restores --- */
+/* --- the limit on concurrent snapshot restores --- */
 
 static void open_restore(struct http_fixture *fixture, struct client *client, unsigned archives)
 {

@@ -1,5 +1,6 @@
-/* Tests the DNS mirror of a client agent. Most tests are scripts (see tell()) that list client
- * queries and server responses, together with the mirror's expected actions and contents. */
+/* Tests the DNS mirror, which is a client agent's partial copy of the catalog. Most tests are
+ * scripts (see tell()). A script lists client queries and server responses, together with the
+ * mirror's expected actions and contents. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -433,8 +434,9 @@ static void what_is_wanted_is_followed(void **state)
          "> service other: unknown\n");
 }
 
-/* Two services on the same node arrive in separate responses. The node's own data, including the
- * removal of a check, comes from the response with the highest index, whichever arrives last. */
+/* Two services on the same node arrive in separate responses. The mirror takes the node's own data
+ * from the response with the highest index, in whatever order the responses arrive. The same holds
+ * for the removal of a node check. */
 static void a_shared_node_is_as_the_newest_answer_says(void **state)
 {
     (void)state;
@@ -489,8 +491,9 @@ static void an_instance_may_change_its_service(void **state)
          "> service old:\n");
 }
 
-/* Without a leader, the mirror accepts instances from any server. It accepts an empty result only
- * from the leader, because another server may have only just begun to replay its log. */
+/* While the cluster has no leader, the mirror accepts service instances from any server. It accepts
+ * an empty result only from a leader, because any other server may have only just begun to replay
+ * its log. */
 static void nobody_is_said_by_the_leader_alone(void **state)
 {
     (void)state;
@@ -507,7 +510,7 @@ static void nobody_is_said_by_the_leader_alone(void **state)
          "> ask service web of any server\n"
          "answer service web 10 n1@1.1.1.1/web\n"
          "> news\n"
-         "> ask service web\n" /* The leader's response will replace it. */
+         "> ask service web\n" /* The leader's response will replace this result. */
          "show service web\n"
          "> service web: n1@1.1.1.1\n"
          "age\n"
@@ -577,8 +580,8 @@ static void what_nobody_asks_for_is_dropped(void **state)
          "> 0 nodes\n");
 }
 
-/* A node query's index advances whenever any node changes. Responses without a real change must not
- * count against the limit on how often an entry is updated. */
+/* The index of a node query advances whenever any node changes. The mirror limits how often an
+ * entry is updated, but responses without a real change must not count against that limit. */
 static void what_is_no_news_costs_no_patience(void **state)
 {
     char line[64];
@@ -594,7 +597,7 @@ static void what_is_no_news_costs_no_patience(void **state)
         tell(line);
         elapse(10); /* The mirror sends its next query. */
     }
-    /* A real change is therefore followed by the next query without delay. */
+    /* After a real change, the mirror therefore sends its next query without delay. */
     tell("answer node n1 200 n1@1.1.1.2\n"
          "> ask node n1 index=200\n");
 }
@@ -615,9 +618,10 @@ static void another_cluster_is_believed(void **state)
          "> service web: n1@2.2.2.2\n");
 }
 
-/* After a reconnection, no index from before counts. Here the first response of the rebuilt cluster
- * has a higher index than that entry had, but a lower one than another entry that shares the node
- * and used to own the instance's ID. */
+/* After a reconnection, the mirror must ignore all earlier indexes, because the cluster may have
+ * been rebuilt. Here the new response for "db" has index 7. That is higher than the old index of
+ * "db" (5), but lower than the old index of "web" (1000). "web" shares the node and used to own the
+ * instance ID "id". */
 static void a_refresh_forgets_all_indexes(void **state)
 {
     (void)state;
@@ -644,8 +648,8 @@ static void a_refresh_forgets_all_indexes(void **state)
          "> service db: n1@1.1.1.1 n1@1.1.1.1\n");
 }
 
-/* However long the servers have failed, the next attempt follows within a second and does not
- * block. */
+/* However long the servers have been failing, the mirror retries within a second. The retry is not
+ * a blocking query. */
 static void retries_stay_frequent(void **state)
 {
     (void)state;
@@ -661,8 +665,8 @@ static void retries_stay_frequent(void **state)
     }
 }
 
-/* A saved entry may name a former primary. It is used only after the servers had time to respond.
- */
+/* An entry that was saved before a restart may name a former primary. The mirror uses such an entry
+ * only after the servers have had time to respond. */
 static void saved_entries_wait_for_a_server(void **state)
 {
     (void)state;
@@ -733,7 +737,8 @@ static bool is_mirrored(unsigned number)
     return mirrored;
 }
 
-/* Mirrors the service "s<number>" with 100 instances, one second after the previous one. */
+/* Adds the service "s<number>" with 100 instances to the mirror, one second after the previous
+ * service. */
 static void mirror_large_service(unsigned number)
 {
     char texts[100][64], *records[100], entry[32];
@@ -795,8 +800,8 @@ static void an_answer_that_is_none_changes_nothing(void **state)
          "> service web: n1@1.1.1.1\n");
 }
 
-/* If allow_stale is false or max_stale is exceeded, the mirror asks the leader to confirm the
- * entries that clients have queried recently. */
+/* If allow_stale is false or max_stale is exceeded, the mirror checks with the leader that its
+ * recently queried entries are up to date. */
 static void the_leader_confirms_what_is_asked_for(void **state)
 {
     (void)state;
@@ -826,8 +831,9 @@ static void the_leader_confirms_what_is_asked_for(void **state)
          "> not confirmed\n");
 }
 
-/* The names for all addresses are fetched in one request, so a lookup of an unknown address costs
- * nothing extra. If a node and a service share an address, the node wins. */
+/* For reverse lookups, the mirror fetches the names of all addresses in one request. A lookup of an
+ * unknown address therefore costs nothing extra. If a node and a service share an address, the
+ * node's name is used. */
 static void addresses_have_names(void **state)
 {
     (void)state;
@@ -873,8 +879,8 @@ static void a_node_stands_for_its_id(void **state)
          "> 1 nodes\n");
 }
 
-/* The mirror fetches random names that do not exist, but they evict only each other and never a
- * name that exists. */
+/* Clients query random names that do not exist. The mirror entries for those names evict only each
+ * other, and never the entry for a name that exists. */
 static void invented_names_have_little_room(void **state)
 {
     char name[32], entry[64];

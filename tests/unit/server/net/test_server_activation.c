@@ -97,13 +97,14 @@ static void listeners_get_their_sockets(void **state)
         assert_int_equal(fcntl(fd, F_GETFD), FD_CLOEXEC);
     }
 
-    /* A socket matches by address, whatever its name. It can be taken repeatedly, once for each
-     * thread. */
+    /* A socket with the requested address matches, whatever its name. It can be taken repeatedly,
+     * once for each thread. */
     assert_takes(take("http", SOCK_STREAM, &http), &http);
     assert_takes(take("http", SOCK_STREAM, &http), &http);
     assert_int_equal(take("http", SOCK_DGRAM, &http), -1);
     assert_int_equal(take("http", SOCK_STREAM, &other), -1);
-    /* A socket also matches by name, whatever its address, but only for one requested address. */
+    /* A socket with the requested name also matches, whatever its address. Such a socket can stand
+     * in for only one requested address. */
     assert_int_equal(take("dns", SOCK_STREAM, &other), -1);
     assert_takes(take("dns", SOCK_DGRAM, &other), &dns);
     assert_takes(take("dns", SOCK_DGRAM, &other), &dns);

@@ -1,6 +1,6 @@
 /* Tests the yamux implementation without sockets. It must reproduce the frames that a Consul agent
- * and server exchanged, and deliver data between two Proconsul endpoints however the bytes are
- * split. */
+ * and server exchanged. It must also deliver data between two Proconsul endpoints, no matter how
+ * the bytes are split. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -331,7 +331,8 @@ static void test_exchange_is_two_frames(void **state)
     side_deinit(&server);
 }
 
-/* The distinction matters because a write is safe to resend only if its channel was refused. */
+/* A refused channel must be distinguishable from a reset one, because a write is safe to resend
+ * only if its channel was refused. */
 static void test_refused_is_not_reset(void **state)
 {
     static struct side agent, server;

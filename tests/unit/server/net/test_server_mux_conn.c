@@ -21,7 +21,7 @@ struct side {
     struct end ends[CHANNELS];
     size_t count;
     bool up, refuses, closed;
-    uint32_t reason; /* reason of the received go-away plus one, or 0 */
+    uint32_t reason; /* 1 + the reason code of the received go-away frame, or 0 if none arrived */
     const char *down;
 };
 
@@ -312,8 +312,8 @@ static void test_refused_hello_is_explained(void **state)
     fixture_close(fixture);
 }
 
-/* Simulates a peer whose process is stopped, so that its kernel still acknowledges the data sent to
- * it. */
+/* Simulates a peer whose process is stopped. The peer's kernel still acknowledges the data, but the
+ * process never responds. */
 static void test_silent_peer_is_left(void **state)
 {
     struct fixture *fixture = fixture_open("Adc1.");
@@ -330,7 +330,8 @@ static void test_silent_peer_is_left(void **state)
     stream_read_stop(&fixture->server.mux_conn->stream);
     mux_conn_tick(client->mux_conn, now_ms + 10000, false);
     mux_conn_tick(client->mux_conn, now_ms + 10000 + MUX_CONN_ANSWER_MS,
-                  /* This process was stalled itself, so the wait for the peer starts again. */
+                  /* The local process was stalled, so the timeout for the peer's response starts
+                   * again. */
                   true);
     mux_conn_tick(client->mux_conn, now_ms + 9999 + 2 * MUX_CONN_ANSWER_MS, false);
     assert_null(client->down);

@@ -1,8 +1,7 @@
-/* Tests that a listener closes a connection for which it cannot allocate memory, and then continues
- * to accept others.
- *
- * A single failed allocation used to block all later connections. libuv stops polling a listener
- * until uv_accept() has taken the pending connection, and the error path never called it. */
+/* Tests that a listener closes a new connection if memory allocation fails, and then continues to
+ * accept other connections. A single failed allocation used to block all later connections. libuv
+ * stops polling a listener until uv_accept() has taken the pending connection, and the error path
+ * never called uv_accept(). */
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -169,8 +169,8 @@ static void a_slow_reader_leaves_a_queue_and_gets_all_in_the_end(void **state)
     }
 }
 
-/* With TLS, a paused reader's data may already be buffered in memory, and the socket then raises no
- * event. stream_read_start() itself must arrange for the delivery. */
+/* With TLS, the data for a paused reader may already be buffered in memory, so the socket raises no
+ * event for it. stream_read_start() must therefore schedule the delivery itself. */
 static void who_stops_reading_loses_nothing(void **state)
 {
     (void)state;
@@ -188,7 +188,7 @@ static void who_stops_reading_loses_nothing(void **state)
             const size_t before = pair.server.in.size;
 
             assert_int_equal(stream_read_start(&pair.server.stream), 0);
-            /* Data is never delivered from within the call. */
+            /* stream_read_start() never delivers data before it returns. */
             assert_int_equal(pair.server.in.size, before);
             loop_until(&pair.loop, !pair.server.stream.reading || pair.server.status == UV_EOF);
             assert_in_range(pair.server.in.size - before, 0, 99);

@@ -1,5 +1,5 @@
-/* Tests what the leader writes to the catalog about cluster members, using a fake replica that is
- * only a store (http_fixture.h). */
+/* Tests what the leader writes to the catalog about cluster members. The tests use a fake replica
+ * that has a store but no Raft (http_fixture.h). */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -203,7 +203,8 @@ static void the_leader_keeps_the_servers_health(void **state)
     assert_string_equal(health_says(fixture, "node2"), "passing: Agent alive and reachable");
 }
 
-/* Otherwise DNS could return the former primary together with the new one. */
+/* A node that returns stays critical until its agent has synced its services. Otherwise DNS could
+ * return the former primary together with the new one. */
 static void who_comes_back_stays_out_until_its_agent_has_said_what_is_true(void **state)
 {
     struct fixture *fixture = *state;
@@ -406,8 +407,8 @@ static void members_are_judged_by_what_is_known(void **state)
 {
     static const struct {
         const char *name;
-        /* The columns are: gossip status, its duration, reporters, voters, unsynced, grace period
-         * and leave_ends_sessions. */
+        /* The inputs to the decision, in this order: gossip status, time in that status, reporters,
+         * voters, unsynced, grace period and leave_ends_sessions. */
         struct reconcile_evidence known;
         struct reconcile_verdict verdict;
     } rows[] = {

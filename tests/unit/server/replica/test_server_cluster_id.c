@@ -144,8 +144,8 @@ static bool nobody_reaches_the_target(struct cluster *cluster)
     return true;
 }
 
-/* An absent server may run an older version, which would stop when it reached the log entry that
- * sets the ID. */
+/* The cluster gets its ID only when all servers are present. An absent server might run an older
+ * version, and would then stop at the log entry that sets the ID. */
 static void a_cluster_gets_its_id_when_all_its_servers_are_there(void **state)
 {
     struct cluster *cluster = cluster_new_as((struct cluster_plan){.servers = 3});
@@ -185,9 +185,9 @@ static bool target_knows_somebody(struct cluster *cluster)
     return membership_count(cluster->servers[cluster->target].membership) > 1;
 }
 
-/* Regression test: a server that was restarted to join another cluster was added there together
- * with its old log. It had no leader at that point, so nothing showed that it belonged to a
- * different cluster. */
+/* Regression test: a server was restarted to join another cluster, and that cluster added it
+ * together with its old log. The server had no leader at that point, so nothing showed that it
+ * belonged to a different cluster. */
 static void a_server_without_a_leader_does_not_get_into_another_cluster(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -198,7 +198,7 @@ static void a_server_without_a_leader_does_not_get_into_another_cluster(void **s
     cluster->plan.expect = 1;
     cluster->target = target;
     cluster_prepare(cluster, target);
-    cluster->servers[target].join_count = 0; /* It first forms a cluster of its own. */
+    cluster->servers[target].join_count = 0; /* The server first forms a cluster of its own. */
     cluster_start(cluster, target);
     cluster_wait(cluster, target_has_an_id);
     cluster_stop(cluster, target);
@@ -206,7 +206,7 @@ static void a_server_without_a_leader_does_not_get_into_another_cluster(void **s
     cluster->servers[target].join_count = 3;
     wipe_state(cluster, target);
     cluster_start(cluster, target);
-    cluster_run(cluster, 2000); /* It must not join during this time. */
+    cluster_run(cluster, 2000); /* The server must not join during this time. */
     assert_false(target_knows_somebody(cluster));
     for (int i = 0; i < target; i++) {
         assert_int_equal(membership_count(cluster->servers[i].membership), 3);
@@ -245,7 +245,8 @@ static bool target_has_all_links(struct cluster *cluster)
     return true;
 }
 
-/* Two clusters that connected before both had an ID must disconnect once they do. */
+/* Servers of two clusters may connect while one of the clusters has no ID yet. They must disconnect
+ * once both clusters have an ID. */
 static void servers_that_learn_their_id_part(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -260,7 +261,7 @@ static void servers_that_learn_their_id_part(void **state)
     cluster->servers[cluster->target].replica->cluster.term = 0;
     cluster_wait(cluster, target_has_an_id);
     cluster_wait(cluster, target_has_no_link);
-    cluster_run(cluster, 1000); /* They must stay disconnected. */
+    cluster_run(cluster, 1000); /* The servers must stay disconnected. */
     assert_true(target_has_no_link(cluster));
     cluster_free(cluster);
 }

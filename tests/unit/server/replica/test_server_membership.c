@@ -76,8 +76,9 @@ static bool other_has_heard_choice_8(struct cluster *cluster)
     return peer_status != NULL && peer_status->said.choice == 8;
 }
 
-/* A server must wait after it withdraws its choice of a bootstrap server. Otherwise two servers
- * could both count on its support and each create an initial configuration. */
+/* Each server announces which server it has chosen to bootstrap the cluster. After withdrawing that
+ * choice, it must wait before it announces another. Otherwise two servers could both count on its
+ * support, and each would create an initial configuration. */
 static void a_choice_is_given_up_long_before_the_next_one(void **state)
 {
     struct cluster *cluster = cluster_new_as((struct cluster_plan){.servers = 2, .expect = 3});
@@ -103,7 +104,7 @@ static void a_choice_is_given_up_long_before_the_next_one(void **state)
     cluster_free(cluster);
 }
 
-/* Returns true if every running server knows the target as an alive member. */
+/* Returns true if every running server sees the server `cluster->target` as an alive member. */
 static bool all_have_heard_the_target(struct cluster *cluster)
 {
     for (int i = 0; i < CLUSTER_SERVERS_MAX; i++) {
@@ -120,8 +121,8 @@ static bool all_have_heard_the_target(struct cluster *cluster)
     return true;
 }
 
-/* Two servers that share a node ID could vote twice. Starting or stopping the second one must also
- * not be mistaken for a failure of the first. */
+/* If two servers shared a node ID, that ID could vote twice, so the second server is ignored.
+ * Starting or stopping the second server must not be mistaken for a failure of the first. */
 static void a_second_server_with_a_node_id_is_ignored(void **state)
 {
     struct cluster *cluster = cluster_new_as(
@@ -173,7 +174,7 @@ static bool target_is_known_to_all(struct cluster *cluster)
 }
 
 /* Regression test: a copied configuration gave two servers the same node name. Both became members
- * and shared one catalog node, and after a pause one of them was forgotten although it was
+ * and shared one catalog node. After a pause, the cluster forgot one of the two although it was
  * alive. */
 static void a_second_server_with_a_node_name_is_refused(void **state)
 {
@@ -274,8 +275,8 @@ static void a_server_that_joins_gets_a_vote_once_it_is_stable(void **state)
 
 /* --- servers of other clusters --- */
 
-/* Returns true if the target leads its own cluster, and the target and the other servers each know
- * that the other side has a leader. */
+/* Returns true if the server `cluster->target` leads a cluster of its own, and each of the two
+ * clusters knows that the other has a leader. */
 static bool two_clusters_have_met(struct cluster *cluster)
 {
     const struct replica *target = cluster->servers[cluster->target].replica;
@@ -293,8 +294,8 @@ static bool two_clusters_have_met(struct cluster *cluster)
     return met;
 }
 
-/* Keeps the target's cluster from getting an ID, as in a version that predates cluster IDs. With an
- * ID, the other servers would refuse to talk to the target. */
+/* Keeps the cluster of the server `cluster->target` from getting an ID, as in a version that
+ * predates cluster IDs. If it had an ID, the other servers would refuse to talk to that server. */
 static void target_gets_no_id(struct cluster *cluster)
 {
     cluster->servers[cluster->target].replica->cluster.term = UINT64_MAX;
@@ -311,12 +312,10 @@ static void check_newcomers(struct cluster *cluster)
     }
 }
 
-/* Regression test: a server that had formed its own cluster was added to another one. Its first log
- * entries had the same indexes and terms as that cluster's, so it kept them and never applied the
- * cluster's entries.
- *
- * A server that has its own leader must not be added. A server with a non-empty log is first given
- * time to find its leader. */
+/* Regression test: a server that had formed its own cluster was added to a second cluster. The
+ * first entries of both logs had the same indexes and terms. The server therefore kept its own
+ * entries and never applied those of the second cluster. Now a server that has its own leader is
+ * not added, and a server with a non-empty log is first given time to find its leader. */
 static void a_server_of_another_cluster_is_not_added(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -402,9 +401,10 @@ static void move_leadership(struct cluster *cluster, int via)
     fail_msg("leadership was not moved in %d rounds", ROUNDS_MAX);
 }
 
-/* Removes one follower by a request to the other follower, restarts it, and gives it time to
- * disrupt the cluster. Returns false if the leader changed meanwhile. That can happen on a busy
- * machine, and a new leader does not know about the removal request. */
+/* Removes one follower by sending a request to the other follower. Then restarts the removed server
+ * and gives it time to disrupt the cluster. Returns false if the leader changed meanwhile, because
+ * a new leader does not know about the removal request. Such a change can happen on a busy
+ * machine. */
 static bool removed_in_peace(struct cluster *cluster)
 {
     const int leader = cluster_leader(cluster);
@@ -438,8 +438,9 @@ static bool target_is_not_configured(struct cluster *cluster)
     return leader_of(cluster) >= 0 && !target_is_configured(cluster);
 }
 
-/* Regression test: a server that had left or been removed had no leader for a minute after a
- * restart. The ban on adding it again applied as if it had never stopped. */
+/* Regression test: a server that had left or been removed had no leader for a minute after its
+ * restart. The cluster waits before it adds a removed server again, and that wait wrongly applied
+ * to a restarted server too. */
 static void who_was_taken_out_comes_back_when_it_is_started_again(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -528,8 +529,8 @@ static void a_dead_server_is_given_up_while_min_quorum_allows(void **state)
     set_min_quorum(cluster, 2);
     cluster_wait(cluster, target_is_out);
 
-    /* One of two voters is not a minority, so autopilot does not remove it. Otherwise the remaining
-     * server could decide alone. */
+    /* Autopilot removes only a minority of the voters, so it does not remove one of two. Otherwise
+     * the remaining server would form a quorum alone. */
     cluster->target = 3 - cluster->target - cluster_leader(cluster);
     cluster_stop(cluster, cluster->target);
     cluster_wait(cluster, nobody_leads);

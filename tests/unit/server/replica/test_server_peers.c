@@ -22,7 +22,8 @@
 /* TURNS_MAX is the number of loop iterations after which a wait fails. */
 enum { TURNS_MAX = 60000, PING = LINK_TYPE_FIRST };
 
-/* The peer listener of one server, and a second party (the speaker) that connects to it. */
+/* One server's listener for peer connections, and a client (the "speaker") that connects to the
+ * listener. */
 struct fixture {
     uv_loop_t loop;
     uv_timer_t tick;

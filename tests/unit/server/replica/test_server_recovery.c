@@ -32,8 +32,8 @@ static void a_wiped_server_does_not_make_a_cluster_of_its_own(void **state)
     /* The node ID was stored in the wiped directory. */
     random_bytes(cluster->servers[wiped].self.id.bytes, UUID_BYTES);
     cluster_start(cluster, wiped);
-    /* The cluster adds the server as a non-voter, after first removing its old ID. If the old ID
-     * stayed as a dead fourth voter, the next failure would cost the cluster its majority. */
+    /* The cluster removes the server's old ID and then adds the server as a non-voter. If the old
+     * ID stayed as a dead fourth voter, the next failure would cost the cluster its majority. */
     cluster->target = wiped;
     cluster_wait(cluster, target_has_a_place);
     assert_int_equal(voters_of(cluster, wiped, ids), 2);
@@ -69,7 +69,7 @@ static void a_wiped_server_under_its_old_id_does_not_vote(void **state)
     cluster_start(cluster, behind);
     cluster_run(cluster, 2500);
     assert_int_equal(leader_of(cluster), -1);
-    /* It must not vote after another restart either. */
+    /* The wiped server must not vote after another restart either. */
     cluster_stop(cluster, wiped);
     cluster_start(cluster, wiped);
     cluster_run(cluster, 2000);
@@ -87,9 +87,9 @@ static bool target_has_caught_up(struct cluster *cluster)
     return target_is_not_fresh(cluster) && target_votes(cluster);
 }
 
-/* Makes a follower of the current leader the target, and returns true once the target has
- * acknowledged the whole log. The test needs this so that the leader's match index for the target
- * is wrong after the wipe. */
+/* Sets `cluster->target` to a follower of the current leader. Returns true once that follower has
+ * acknowledged the whole log. Wiping the follower then makes the leader's match index for it wrong,
+ * which is what the test needs. */
 static bool target_has_acknowledged(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
@@ -102,7 +102,7 @@ static bool target_has_acknowledged(struct cluster *cluster)
            progress.match_index == raft_last_index(cluster->servers[leader].replica->raft);
 }
 
-/* The leader and its term at the time when the target lost its log. */
+/* The leader and its term at the time when the follower was wiped. */
 static int wiped_under;
 static raft_term wiped_term;
 
@@ -115,9 +115,9 @@ static bool target_is_out_or_another_leads(struct cluster *cluster)
             (leader != wiped_under || cluster->servers[leader].replica->term != wiped_term));
 }
 
-/* The leader assumes that the wiped server still has the entries it once acknowledged, so the
- * server must be removed and added again. That is unnecessary if a new leader is elected meanwhile,
- * as can happen on a busy machine. */
+/* The leader assumes that the wiped server still has the entries that it once acknowledged. The
+ * wiped server must therefore be removed and added again. The removal is unnecessary if a new
+ * leader is elected meanwhile, as can happen on a busy machine. */
 static void a_wiped_server_under_its_old_id_joins_as_a_new_one(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -138,7 +138,9 @@ static void a_wiped_server_under_its_old_id_joins_as_a_new_one(void **state)
 
 /* --- servers that are catching up --- */
 
-/* Otherwise a new cluster whose servers restart during bootstrapping could never elect a leader. */
+/* A server that has not caught up may still vote for the server that it chose to bootstrap the
+ * cluster, even after a restart. Otherwise a new cluster whose servers restart during bootstrapping
+ * could never elect a leader. */
 static void whom_a_server_chose_to_begin_with_has_its_vote_after_a_restart(void **state)
 {
     static const struct {
@@ -211,8 +213,8 @@ static bool all_have_caught_up(struct cluster *cluster)
     return true;
 }
 
-/* Otherwise the servers that bootstrapped the cluster would all wait to catch up with a leader, and
- * none could be elected. */
+/* A server that voted during bootstrapping counts as caught up once its log has an entry. Otherwise
+ * all the founding servers would wait to catch up with a leader, and no leader could be elected. */
 static void who_voted_to_begin_with_goes_on_voting_once_it_has_an_entry(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -250,9 +252,9 @@ static void write_peers(struct cluster *cluster, int which, int count)
     assert_int_equal(fclose(file), 0);
 }
 
-/* Regression test: a server that crashed before it removed peers.json appended the configuration
- * again, in a term far ahead of the other servers'. It then became leader although its log was
- * behind, and the entries that only the others had were lost. */
+/* Regression test: a server crashed before it removed peers.json. At the next start it appended the
+ * configuration again, in a term far ahead of the other servers' terms. It then became leader
+ * although its log was behind, and the entries that only the other servers had were lost. */
 static void a_recovery_that_was_cut_short_is_not_made_twice(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -293,8 +295,8 @@ static void log_append(struct replica *replica, const struct raft_configuration 
     assert_int_equal(wal_write(replica->wal, &write), WAL_OK);
 }
 
-/* Regression test: a lost leader had replicated a configuration change to only one server. After
- * recovery, that server rejected all entries from the new leader. */
+/* Regression test: a leader replicated a configuration change to only one follower and was then
+ * lost. After recovery with peers.json, that follower rejected all entries from the new leader. */
 static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -336,8 +338,9 @@ static void a_recovered_server_gives_up_a_configuration_that_only_it_has(void **
     cluster_free(cluster);
 }
 
-/* Regression test: some of the surviving servers were still catching up when the others were lost.
- * With no leader to catch up with, they never voted, although peers.json listed them. */
+/* Regression test: some servers were still catching up when the other servers were lost. Without a
+ * leader they could not finish catching up, so they never voted, although peers.json listed
+ * them. */
 static void whom_peers_json_names_votes_though_it_has_not_caught_up(void **state)
 {
     struct cluster *cluster = cluster_new(3);

@@ -1,6 +1,6 @@
-/* Tests a cluster of servers: a write through any server reaches all of them, the cluster survives
- * the loss of its leader, a process pause causes no stale read or lost session, and one loop
- * iteration does bounded work. */
+/* Tests a cluster of servers. A write through any server must reach all servers. The cluster must
+ * survive the loss of its leader. A process pause must cause no stale read and no lost session. One
+ * event loop iteration must do a bounded amount of work. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -102,7 +102,7 @@ static void the_rest_goes_on_without_the_leader_and_it_catches_up(void **state)
     cluster_written(cluster);
     leader = cluster_leader(cluster);
     cluster_stop(cluster, leader);
-    /* The write is held until there is a new leader, instead of failing. */
+    /* The write does not fail. It waits until there is a new leader. */
     cluster_put(cluster, (leader + 1) % SERVERS, "after", "2");
     cluster_written(cluster);
     cluster_start(cluster, leader);
@@ -244,8 +244,8 @@ static struct uuid create_session(struct cluster *cluster)
     return session.id;
 }
 
-/* Runs several loop iterations without blocking, about as many as a renewal needs after it arrives
- * on a socket. */
+/* Runs several event loop iterations without blocking. The server needs about that many to process
+ * a renewal that has arrived on a socket. */
 static void turn(struct cluster *cluster)
 {
     for (int pass = 0; pass < 20; pass++) {
@@ -253,8 +253,9 @@ static void turn(struct cluster *cluster)
     }
 }
 
-/* Regression test: a single server, which never steps down, was paused until a session's timer
- * expired. It then ended the session before it read the renewals sent during the pause. */
+/* Regression test: the leader of a single-server cluster, which never steps down, was paused until
+ * a session's timer expired. The leader then ended the session before it read the renewals that
+ * were sent during the pause. */
 static void a_pause_of_the_server_ends_no_session(void **state)
 {
     struct cluster *cluster = cluster_new(1);
@@ -268,8 +269,8 @@ static void a_pause_of_the_server_ends_no_session(void **state)
     cluster_free(cluster);
 }
 
-/* Regression test: renewals wait until the state is up to date, which never happens while the store
- * is full. As soon as there was free space again, every session expired. */
+/* Regression test: a renewal waits until the state is up to date, and a full store keeps the state
+ * from catching up. As soon as the store had free space again, every session expired. */
 static void a_full_store_ends_no_session(void **state)
 {
     struct cluster *cluster = cluster_new(1);
@@ -288,8 +289,8 @@ static void a_full_store_ends_no_session(void **state)
     cluster_free(cluster);
 }
 
-/* Regression test: a session was renewed while its expiry was already being committed. The holder
- * was told that the session was alive, and it ended a moment later. */
+/* Regression test: a session was renewed while its expiry was already being committed. The client
+ * was told that the session was alive, but the session ended a moment later. */
 static void a_session_that_is_about_to_end_is_not_renewed(void **state)
 {
     struct cluster *cluster = cluster_new(1);
@@ -322,8 +323,9 @@ static bool server_0_has_applied_all(struct cluster *cluster)
            replica->apply.index == raft_last_index(replica->raft);
 }
 
-/* Regression test: if a forwarded batch exceeded what was left of an iteration's limit, the excess
- * commands were dropped, but the whole batch was reported as logged. */
+/* Regression test: the leader limits how much it appends to the log per event loop iteration. If a
+ * forwarded batch exceeded the rest of that limit, the excess commands were dropped, but the whole
+ * batch was reported as appended. */
 static void a_forwarded_batch_goes_into_the_log_as_a_whole(void **state)
 {
     static const uint32_t counts[] = {REPLICA_TURN_COMMANDS_MAX, MESSAGE_COMMANDS_MAX, 1, 2000,

@@ -31,9 +31,9 @@ static bool leader_has_watched_all_four(struct cluster *cluster)
     return true;
 }
 
-/* Runs autopilot now and returns the server that it would remove if server `id` had been catching
- * up for `fresh_ms`. All servers are treated as healthy, so that their current status does not
- * affect the result. */
+/* Pretends that server `id` has been catching up for `fresh_ms`, runs autopilot, and returns the
+ * server that autopilot would remove. All servers are treated as healthy, so that their current
+ * status does not affect the result. */
 static raft_id removal_after(struct replica *replica, raft_id id, uint64_t fresh_ms)
 {
     const uint64_t now_ms = replica_now_ms(replica);
@@ -74,7 +74,7 @@ static void a_server_that_joins_may_take_its_time_to_catch_up(void **state)
     replica->autopilot.count = 0; /* Autopilot sees the server for the first time. */
     peer_status->id = 0;          /* The server has not sent its status yet. */
     assert_int_equal(removal_after(replica, id, 0), 0);
-    peer_status->id = id; /* It now reports that it is catching up. */
+    peer_status->id = id; /* The server now reports that it is catching up. */
     peer_status->said.fresh = true;
     assert_int_equal(removal_after(replica, id, 2 * REPLICA_WIPED_MS), 0);
 

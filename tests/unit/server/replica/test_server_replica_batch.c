@@ -1,6 +1,6 @@
-/* Tests batching on a busy server: one message for many writes, one store commit for several
- * batches, and one leader confirmation for many reads. The batching must be invisible to
- * readers. */
+/* Tests batching on a busy server. Many writes share one message, several batches of writes share
+ * one store commit, and many reads share one check with the leader. The batching must be invisible
+ * to readers. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -35,8 +35,8 @@ static void *count_records(void *argument)
     return NULL;
 }
 
-/* Counts the records in a table of server 0, either on the loop thread or on another thread, as DNS
- * would. */
+/* Counts the records in a table of server 0. If `other_thread` is set, reads the table on a
+ * separate thread, as the DNS server would. */
 static uint64_t records(struct cluster *cluster, enum store_table table, bool other_thread)
 {
     struct count count = {cluster->servers[0].store, table, UINT64_MAX};
@@ -157,8 +157,8 @@ static void an_acknowledged_write_outlives_a_failed_commit_and_no_read_misses_it
     cluster_free(cluster);
 }
 
-/* Reads that arrive while a shared leader confirmation is pending must wait for a new
- * confirmation. */
+/* Several reads share one check with the leader. A read that arrives while such a check is pending
+ * must wait for the next check. */
 static void reads_that_gather_see_all_earlier_writes(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -190,9 +190,9 @@ static bool follower_has_all(struct cluster *cluster)
     return all_is_answered(cluster) && all_stores_equal(cluster);
 }
 
-/* Regression test: the Raft core asked the log how many entries fit into a message before the log
- * had those entries. Each entry was therefore sent alone, and at most REPLICA_INFLIGHT_MAX writes
- * were in flight to a follower. */
+/* Regression test: the Raft core asked the log how many entries fit into a message, but did so
+ * before those entries were in the log. Each entry was therefore sent alone, and at most
+ * REPLICA_INFLIGHT_MAX writes were in flight to a follower. */
 static void a_batch_of_writes_is_one_message(void **state)
 {
     struct cluster *cluster =

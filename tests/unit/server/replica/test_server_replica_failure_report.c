@@ -80,8 +80,8 @@ static void servers_tell_each_other_whom_they_hold_for_failed(void **state)
     cluster_free(cluster);
 }
 
-/* Otherwise an old report from a dead server and a report from a server with a bad link could form
- * a majority. */
+/* The failure reports of a server that has gone silent do not count. Otherwise an old report from a
+ * dead server and a report from a server with a bad link could form a majority. */
 static void the_word_of_a_silent_server_does_not_count(void **state)
 {
     struct cluster *cluster = cluster_new(3);

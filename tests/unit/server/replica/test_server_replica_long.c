@@ -45,8 +45,9 @@ static void on_done(void *context, enum replica_error error, const struct comman
     work->answer_bytes = command_answer(result).size;
 }
 
-/* Runs the command on server 0 while `key` is watched. Checking `held` after every loop iteration
- * is enough, because a worker always finishes in a later iteration than it starts. */
+/* Runs the command on server 0 while `key` is watched. The function checks after every event loop
+ * iteration whether a worker thread has the command. It cannot miss the worker, because a worker
+ * never finishes in the iteration in which it started. */
 static void run(struct cluster *cluster, struct work *work, struct buffer *command, const char *key)
 {
     struct cluster_server *server = &cluster->servers[0];
@@ -158,7 +159,8 @@ static void a_transaction_that_goes_through_a_large_tree_is_answered(void **stat
     command_encode_txn(&command, buffer_slice(&encoded));
     run(cluster, &work, &command, "tree/77");
     assert_true(work.held);
-    assert_false(work.ok); /* The get finds its key deleted, so the transaction rolls back. */
+    /* The "get" operation finds its key deleted, so the transaction rolls back. */
+    assert_false(work.ok);
     assert_false(work.woken);
     assert_true(work.answer_bytes > 0);
     assert_int_equal(count(cluster, STORE_KV), KEYS);

@@ -1,6 +1,7 @@
-/* Tests leadership transfer when disk space runs out. A leader without space does not transfer to a
- * server that is also short of space or has lost its log, and it stays leader if no server has
- * space. The tests also cover which forwarded writes such a leader accepts. */
+/* Tests leadership transfer when disk space runs out. A leader without space does not transfer
+ * leadership to a server that is also short of space or has lost its log. If no server has space,
+ * there is no transfer. The tests also cover which forwarded writes a leader without space
+ * accepts. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -20,7 +21,8 @@ static void fill(struct cluster *cluster, int which, bool full)
     atomic_store(&cluster->servers[which].replica->log.full, full);
 }
 
-/* Returns true if there is a leader and it does not consider the target short of space. */
+/* Returns true if there is a leader and it assumes that the server `cluster->target` has disk
+ * space. */
 static bool leader_counts_on_target(struct cluster *cluster)
 {
     const int leader = leader_of(cluster);
@@ -85,8 +87,8 @@ static void a_leader_without_space_hands_over_to_a_server_that_has_it(void **sta
     cluster_wait(cluster, target_leads);
     put_in_the_end(cluster, second, "after");
 
-    /* The new leader learns that both other servers are short of space. When it runs out too, it
-     * transfers to the one that has space again. */
+    /* The new leader learns that both other servers are short of space. When its own disk fills up
+     * too, it transfers leadership to the server that has space again. */
     cluster->target = leader;
     cluster_wait(cluster, leader_does_not_count_on_target);
     fill(cluster, first, false);
@@ -97,8 +99,8 @@ static void a_leader_without_space_hands_over_to_a_server_that_has_it(void **sta
     cluster_free(cluster);
 }
 
-/* Returns the replica of the server that follows the target in the array, whether or not it is the
- * leader. */
+/* Returns the replica of the next server in the array after `cluster->target`. That server may or
+ * may not be the leader. */
 static struct replica *neighbour_of_target(struct cluster *cluster)
 {
     return cluster->servers[(cluster->target + 1) % 3].replica;
@@ -115,9 +117,9 @@ static bool neighbour_counts_on_target(struct cluster *cluster)
     return !neighbour_does_not_count_on_target(cluster);
 }
 
-/* A server's view of a peer's free space can be wrong if only the connection to that peer broke, so
- * that the peer sees no reason to resend, or if the peer's last update was lost. The view must
- * correct itself. */
+/* A server's view of a peer's free space can be wrong in two ways. The peer's last update may have
+ * been lost. Or the connection may have broken without the peer noticing, so that the peer does not
+ * resend its status. In both cases the view must correct itself. */
 static void what_is_known_of_anothers_space_comes_right_again(void **state)
 {
     struct cluster *cluster = cluster_new(3);
@@ -197,9 +199,10 @@ static bool target_follows_a_full_leader(struct cluster *cluster)
            place_of(cluster, cluster->target, cluster->target) != NULL;
 }
 
-/* Regression test: a leader whose state was full rejected a forwarded batch as a whole. A delete or
- * a session destroy therefore failed if it shared a batch with a write that needs space. Each
- * command must be accepted or rejected on its own, as it is for the leader's own clients. */
+/* Regression test: a leader whose store was full rejected a forwarded batch as a whole. Deleting a
+ * key or destroying a session therefore failed if the command shared a batch with a write that
+ * needs space. The leader must accept or reject each command separately, as it does for its own
+ * clients. */
 static void a_full_leader_judges_what_is_forwarded_together_one_by_one(void **state)
 {
     static const char key[] = "gone";
@@ -260,8 +263,8 @@ static void on_handed_over(void *context)
     cluster->open--;
 }
 
-/* The follower's log was complete when it last acknowledged an entry, but is now lost. It would not
- * start an election if it were asked to take over. */
+/* The follower has lost its log, although the log was complete when the follower last acknowledged
+ * an entry. This follower would not start an election if the leader asked it to take over. */
 static void who_has_lost_its_log_is_not_handed_leadership(void **state)
 {
     struct cluster *cluster =
@@ -277,7 +280,7 @@ static void who_has_lost_its_log_is_not_handed_leadership(void **state)
     followers_of(cluster, leader, &first, &second);
     struct replica *fresh = cluster->servers[first].replica;
 
-    fresh->fresh.active = true; /* It has not caught up with this leader yet. */
+    fresh->fresh.active = true; /* The follower has not caught up with this leader yet. */
     fresh->fresh.term = fresh->term;
     fresh->fresh.index = UINT64_MAX;
     cluster->target = first;

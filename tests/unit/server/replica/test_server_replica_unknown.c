@@ -1,6 +1,6 @@
 /* Tests a server whose log contains commands from a newer version. The server must stop without
- * applying any part of such a command, and continue once it understands the command. Malformed
- * commands must never enter the log. */
+ * applying any part of such a command. After an upgrade, it must continue from that command.
+ * Malformed commands must never enter the log. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -314,7 +314,8 @@ static void a_server_stops_at_a_write_of_a_newer_version_and_goes_on_when_it_kno
     alone_remove(&alone);
 }
 
-/* Otherwise a single client could stop all servers permanently. */
+/* A malformed command must not enter the log. Otherwise a single client could stop all servers
+ * permanently. */
 static void what_is_no_command_does_not_get_into_the_log(void **state)
 {
     struct alone alone;

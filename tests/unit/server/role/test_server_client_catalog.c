@@ -168,7 +168,7 @@ static const char *write_service(struct fixture *fixture, const char *address)
 {
     fixture->said[0] = '\0';
     send_service(fixture, address, "web");
-    assert_string_equal(fixture->said, ""); /* The callback never runs from within the call. */
+    assert_string_equal(fixture->said, ""); /* The callback never runs before the call returns. */
     turn_until(&fixture->http, fixture->said[0] != '\0');
     return fixture->said;
 }
@@ -190,8 +190,8 @@ static void what_is_written_is_read_again(void **state)
     assert_string_equal(fetch(fixture, "agent1"), "node Agent1 10.0.0.1\ndone \n");
 }
 
-/* The agent must be able to distinguish the two. It resends a write that failed, but consults the
- * catalog when a write was refused. */
+/* The agent must be able to distinguish a write that failed from one that the servers refused. It
+ * resends a failed write, but reads the catalog after a refused one. */
 static void a_refusal_is_no_failure(void **state)
 {
     struct fixture *fixture = *state;

@@ -77,15 +77,16 @@ static void test_what_is_loaded_is_what_was_written(void **state)
         assert_int_equal(latest.configuration.count, 2);
 
         fixture_init(&other);
-        snapshot_fill(other.store, 77, 60, false, 1, 1); /* The load must remove all of these. */
+        /* Loading the snapshot must remove these records. */
+        snapshot_fill(other.store, 77, 60, false, 1, 1);
         check_snapshot(&fixture, snapshot_load(fixture.dir, &meta, other.store, NULL, &fixture.err),
                        SNAPSHOT_OK);
         assert_int_equal(snapshot_sum(other.store, &term, &index), sum);
         assert_int_equal(term, 3 + i);
         assert_int_equal(index, 100 + i);
 
-        /* The loaded store must be fully usable: its counts are right, and later writes, including
-         * long keys, give the same state as in the original. */
+        /* The loaded store must be fully usable. Its record counts must be right. Later writes,
+         * including writes of long keys, must produce the same state as in the original store. */
         struct store_txn txn;
         check_ok(store_write_begin(other.store, &txn));
         for (int table = STORE_META + 1; table < STORE_TABLE_COUNT; table++) {
@@ -282,8 +283,8 @@ static void test_workers_and_the_loop_do_not_disturb_each_other(void **state)
                                          &work.writer, &fixture.err),
                    SNAPSHOT_OK);
     assert_int_equal(pthread_create(&thread, NULL, work_run, &work), 0);
-    /* Limit the number of writes in case the disk is slow, because the store only grows while the
-     * snapshot's read transaction is open. */
+    /* Limit the number of writes, in case the disk is slow. The store cannot reuse pages while the
+     * snapshot's read transaction is open, so every write makes it grow. */
     for (uint64_t i = 0; i < 5 || (i < 60 && !atomic_load(&work.over)); i++) {
         snapshot_fill(fixture.store.store, i, 50, i % 2 == 0, 2, 51 + i);
     }

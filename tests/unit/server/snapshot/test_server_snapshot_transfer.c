@@ -20,7 +20,7 @@ static struct {
     int error;
     bool dead; /* the crash has happened, so every call fails */
     bool crash;
-    int short_write; /* bytes that the crashing write still stores */
+    int short_write; /* bytes that reach the file if the crash happens during a write */
 } fault;
 
 static void fault_set(int countdown, int error, bool crash)

@@ -388,8 +388,8 @@ static void test_service_metadata_is_checked(void **state)
     fixture_close(&fixture);
 }
 
-/* Names are parts of store keys. A name that contains a NUL would run into the next part of the
- * key, and an overlong one would overflow it. */
+/* Names are embedded in store keys. A name that contains a NUL would run into the next part of the
+ * key, and an overlong name would overflow the key. */
 static void test_names_that_no_key_can_hold_are_refused_and_not_found(void **state)
 {
     static char long_name[CATALOG_NAME_BYTES_MAX + 1];
@@ -759,9 +759,9 @@ static void expect_ended(struct reader *it, uint8_t expected_id, const char *exp
     assert_slice(cause, expected_cause);
 }
 
-/* Regression test: a command scanned all sessions of the node once per check, which took ten
- * seconds for 255 checks and 10,000 sessions. A single scan must now cover all checks. The sessions
- * therefore end in the order of their IDs, each with its own check as the cause. Sessions on other
+/* Regression test: a command scanned all sessions of the node once per check. That took ten seconds
+ * for 255 checks and 10,000 sessions. Now a single scan covers all checks, so the sessions end in
+ * the order of their IDs. Each session must name its own check as the cause. Sessions on other
  * nodes must not end. */
 static void test_sessions_are_looked_at_once_for_all_checks(void **state)
 {

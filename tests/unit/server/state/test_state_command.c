@@ -270,8 +270,8 @@ static uint32_t random_next(uint64_t *seed)
     return (uint32_t)(*seed >> 33);
 }
 
-/* The leader rejects a truncated command. If a server finds one in its log, command_apply must
- * change nothing and return COMMAND_EUNKNOWN, which stops the server. */
+/* The leader rejects a truncated command. If a server nevertheless finds one in its log,
+ * command_apply must change nothing and return COMMAND_EUNKNOWN. That error stops the server. */
 static void test_truncated_commands_are_unknown(void **state)
 {
     struct buffer commands[KIND_COUNT] = {{0}};
@@ -337,7 +337,8 @@ static void test_commands_beyond_their_bounds_are_refused(void **state)
             fail_msg("%s", cases[i].name);
         }
     }
-    /* An overlong cause is truncated instead of rejected, because the session must still end. */
+    /* An overlong text for the cause of a session's end is truncated instead of rejected, because
+     * the session must still end. */
     buffer_clear(&bytes);
     command_encode_session_destroy(&bytes, &sid1, slice_from(long_key, sizeof(long_key)));
     assert_true(command_valid(buffer_slice(&bytes)));

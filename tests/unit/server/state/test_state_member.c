@@ -237,8 +237,9 @@ static void test_members_are_judged_by_their_id(void **state)
     }
 }
 
-/* The leader proposes a status only while it is not settled. If an applied status were still
- * unsettled, the leader would fill the log with repeats. */
+/* The leader keeps proposing a member's status until the catalog reflects it ("settled"). A status
+ * must therefore be settled as soon as it is applied, or the leader would fill the log with
+ * repeated commands. */
 static void test_what_was_said_once_is_settled(void **state)
 {
     static const enum catalog_member_status statuses[] = {

@@ -405,8 +405,9 @@ static void malformed_records_are_no_command(void **state)
     buffer_deinit(&command);
 }
 
-/* Regression test: a restore rejected any archive in which a node check had a service name that was
- * invalid for a service. That name is never part of a store key, so any value is allowed. */
+/* Regression test: a restore rejected the archive if a node check's service name field held an
+ * invalid name. For a node check, that field is never part of a store key, so any value is
+ * allowed. */
 static void names_that_are_no_keys_can_be_restored(void **state)
 {
     static char long_name[CATALOG_NAME_BYTES_MAX + 1];
@@ -449,7 +450,7 @@ static void distances_are_those_of_serf(void **state)
 
     (void)state;
     assert_true(coordinate_distance(&a, &b) == 6);
-    /* The adjustment is ignored if it would make the distance negative. */
+    /* The coordinates' adjustment terms are ignored if they would make the distance negative. */
     assert_true(coordinate_distance(&a, &c) == 7);
 }
 

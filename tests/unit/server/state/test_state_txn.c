@@ -241,8 +241,8 @@ static void an_undone_node_delete_ends_no_session(void **state)
     fixture_close(&fixture);
 }
 
-/* A list that is truncated at any byte, or has more than TXN_OPS_MAX operations, must be
- * rejected. */
+/* A list of operations must be rejected if it is truncated at any byte or has more than TXN_OPS_MAX
+ * operations. */
 static void what_is_no_list_of_operations_is_refused(void **state)
 {
     const struct step step = {"set", "key", "value", 7, SID_TEXT};

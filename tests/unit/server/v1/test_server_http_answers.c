@@ -1,5 +1,6 @@
-/* Tests the responses of the smaller endpoints over real connections: operator requests and the
- * leader's results, invalid coordinates, and Consul features that Proconsul does not support. */
+/* Tests the responses of the smaller endpoints over real connections. The tests cover operator
+ * requests with each result from the leader, invalid coordinates, and Consul features that
+ * Proconsul does not support. */
 
 #include <setjmp.h>
 #include <stdarg.h>

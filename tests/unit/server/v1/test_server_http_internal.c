@@ -1,5 +1,6 @@
-/* Tests the internal endpoints that client agents call on servers. Reads return catalog records as
- * register commands, and writes distinguish a rejection from a failure. */
+/* Tests the internal endpoints that client agents call on servers. A read returns catalog records,
+ * encoded as the commands that would register them. The response to a write distinguishes a
+ * rejection from a failure. */
 
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,5 +1,6 @@
-/* Tests catalog and health listings that are read in chunks. They must be complete, ordered,
- * filtered and bounded in memory, however many chunks they take. */
+/* Tests catalog and health listings that the server reads from the store in chunks. However many
+ * chunks a listing takes, it must be complete, ordered and filtered, and must use bounded
+ * memory. */
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -168,8 +169,8 @@ static void a_piece_in_which_nothing_is_listed_does_not_end_the_answer(void **st
     struct buffer body = {0};
     char node[32];
 
-    /* Add enough matching checks for a chunked response, then whole chunks of checks that do not
-     * match, and then one more that matches. */
+    /* Add enough matching checks for a chunked response. Then add whole chunks of checks that do
+     * not match, and finally one more check that matches. */
     add_nodes(fixture, "a");
     for (int i = 0; i < 2 * LISTING_PIECE_COUNT_MAX; i++) {
         (void)snprintf(node, sizeof(node), "o%05d", i);
@@ -450,8 +451,8 @@ static void a_long_listing_that_is_waited_for_comes_whole_when_it_changes(void *
     buffer_deinit(&body);
 }
 
-/* The first target's response is encoded once and shared by all its clients. The second is sent to
- * each client in chunks. */
+/* The response for the first URL is encoded once and shared by all waiting clients. The response
+ * for the second URL is sent to each client in chunks. */
 static void all_who_wait_for_a_listing_get_it_whole_and_new(void **state)
 {
     enum { WAITERS = 20 };
@@ -503,9 +504,9 @@ static void run_until_all_are_parked(struct http_fixture *fixture, size_t count)
     fail_msg("it did not come to that");
 }
 
-/* Regression test: a blocking query that woke together with another one received the other's
- * X-Cache header. Queries share the body but not the headers. Each header must appear once, however
- * often the handler ran. */
+/* Regression test: when two blocking queries woke together, one received the other's X-Cache
+ * header. Such queries share the response body but not the headers. Each header must appear only
+ * once, even if the handler ran several times. */
 static void waiters_for_the_same_have_heads_of_their_own(void **state)
 {
     enum { WAITERS = 3 };
@@ -600,7 +601,7 @@ static void a_client_that_does_not_read_costs_a_piece_and_no_snapshot(void **sta
 static void a_waiter_is_woken_by_what_it_asked_for(void **state)
 {
     static const struct {
-        /* a change to this node and service must not wake the query */
+        /* a change to `other_node` and `other_service` must not wake the query for `target` */
         const char *target, *other_node, *other_service;
     } cases[] = {
         {"/v1/health/checks/web", "n2", "api"},

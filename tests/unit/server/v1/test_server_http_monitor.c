@@ -94,7 +94,8 @@ static void who_does_not_read_is_cut_off_and_others_follow_on(void **state)
         log_write(LOG_DEBUG, "test", "%.*s", (int)strlen(last) - 1, last);
         loop_turn(fixture);
         assert_in_range(unsent_bytes(fixture), 0, UNSENT_BYTES_MAX);
-        /* Wait for the reader, so that it keeps up even on a slow machine. */
+        /* Wait until the client that reads has received these lines, so that it keeps up even on a
+         * slow machine. */
         client_expect(fixture, &reader, last, 1);
         client_forget(&reader);
     }

@@ -278,8 +278,8 @@ static void test_a_member_refutes_what_is_said_of_it(void **state)
 }
 
 /* Regression test: after many members had died, new members took half a minute to learn of each
- * other. Each broadcast is sent a limited number of times, and all of those were spent on the
- * probes of dead members. */
+ * other. Each broadcast is sent only a limited number of times, and every copy went out with a
+ * probe of a dead member. */
 static void test_news_is_for_the_living(void **state)
 {
     struct story story;
@@ -305,8 +305,9 @@ static void test_news_is_for_the_living(void **state)
     story_deinit(&story);
 }
 
-/* The ack tells the returning member that it is considered down, so that it can refute this at
- * once. In Consul 1.8.7 the member finds out only at its next push/pull. */
+/* A member that is considered dead sends a ping. The ack tells that member that it is considered
+ * down, so that it can refute this at once. In Consul 1.8.7 the member finds out only at its next
+ * push/pull. */
 static void test_a_ping_of_the_dead_is_answered_with_what_is_said(void **state)
 {
     struct story story;
@@ -332,8 +333,8 @@ static void test_one_forged_packet_does_no_lasting_harm(void **state)
     (void)state;
     story_init(&story);
     hear_alive(&story, "a", 2, 1, "dc1", "id-a");
-    /* A member pushed to the highest incarnation could never refute anything again, so such jumps
-     * are ignored. The same applies to Lamport clocks. */
+    /* A member whose incarnation number was raised to the maximum could never refute anything
+     * again, so such jumps are ignored. The same applies to Lamport clocks. */
     hear_of(&story, MESSAGE_DEAD, "me", UINT32_MAX - 1, "a");
     assert_int_equal(member(&story, "me")->incarnation, 1);
     hear_of(&story, MESSAGE_DEAD, "me", INT32_MAX, "a");
@@ -348,7 +349,8 @@ static void test_one_forged_packet_does_no_lasting_harm(void **state)
     /* A name with a newline is rejected, because it could forge log lines. */
     hear_alive(&story, "b\nc", 3, 1, "dc1", "id-b");
     assert_int_equal(gossip_count(story.core), 2);
-    /* An unknown sender gets no more bytes than it sent, because its address may be spoofed. */
+    /* The reply to an unknown sender is no larger than the request, because the sender's address
+     * may be spoofed. */
     forget(&story);
     hear_ping(&story, "a", 9);
     expect(&story, ">9 ack\n");
@@ -374,7 +376,7 @@ static void test_new_members_come_at_a_bounded_rate(void **state)
     story_deinit(&story);
 }
 
-/* Each rejected member is reported at most once a minute, however often it sends. */
+/* Each rejected member is reported at most once a minute, however many packets it sends. */
 static void test_refused_newcomers_are_told_of_once(void **state)
 {
     struct story story;
@@ -440,8 +442,9 @@ static void test_a_silent_member_is_suspected_then_dead(void **state)
     story_deinit(&story);
 }
 
-/* After a 40 s stall, Consul 1.8.7 declared a healthy member dead until it had read the packets
- * that arrived during the stall. */
+/* A stalled process must not declare other members dead. After a 40 s stall, Consul 1.8.7
+ * considered a healthy member dead until the agent had read the packets that arrived during the
+ * stall. */
 static void test_who_stood_still_reports_nobody(void **state)
 {
     struct story story;
@@ -493,8 +496,8 @@ static void test_who_answers_over_tcp_is_alive(void **state)
 }
 
 /* One member with a bad link can convince all others that a node is dead, so a server probes
- * suspected members itself. Its result is ready before the shortest suspicion expires, and the
- * first ack reverses it. */
+ * suspected members itself. The result of that probe is ready before the shortest suspicion timeout
+ * expires. The first ack from the suspected member reverses a negative result. */
 static void test_an_observer_asks_whoever_is_suspected(void **state)
 {
     struct story story;
@@ -521,7 +524,7 @@ static void test_an_observer_asks_whoever_is_suspected(void **state)
     hear(&story, MESSAGE_ACK, &ack);
     expect(&story, "observed a\n");
     assert_false(member(&story, "a")->silent);
-    /* The gossip status stays failed, because other members may still be unable to reach it. */
+    /* The gossip status stays "failed", because other members may still be unable to reach "a". */
     assert_int_equal(member(&story, "a")->status, GOSSIP_FAILED);
     elapse(&story, 3000);
     assert_true(member(&story, "a")->silent);
@@ -530,8 +533,8 @@ static void test_an_observer_asks_whoever_is_suspected(void **state)
     story_deinit(&story);
 }
 
-/* Checks Lifeguard's suspicion timeout for a given number of members and of members that report the
- * suspicion. */
+/* Checks Lifeguard's suspicion timeout. The timeout depends on the size of the pool and on the
+ * number of members that report the suspicion. */
 static void test_confirmed_suspicions_are_shorter(void **state)
 {
     static const struct {
@@ -580,7 +583,8 @@ static void test_leaving_is_told_before_the_death(void **state)
     elapse(&story, 900); /* Let the alive broadcasts for "a" and "me" go out. */
     forget(&story);
     gossip_leave(story.core, story.now_us);
-    /* A join that completes now, as one from retry_join might, does not cancel the leave. */
+    /* A join that completes during the leave, for example one from retry_join, does not cancel the
+     * leave. */
     struct buffer join = {0};
     gossip_join(story.core, &join);
     assert_true(gossip_answer(story.core, story.now_us, buffer_slice(&join), NULL));
@@ -637,8 +641,8 @@ static void test_a_member_denies_that_it_leaves(void **state)
     assert_int_equal(member(&story, "me")->status, GOSSIP_ALIVE);
     hear_ping(&story, "a", 2);
     expect(&story, "joined a\n>2 ack alive:me/1 alive:a/1 join:me\n");
-    /* A member that received this leave intent before a refutation with the same Lamport time
-     * accepts the intent. The refutation must therefore be repeated with a later time. */
+    /* This leave intent has the same Lamport time as the refutation. Any member that receives the
+     * intent first accepts it. The refutation must therefore be repeated with a later time. */
     const uint64_t denied = story.core->self->ltime;
     hear(&story, MESSAGE_LEAVE, &(struct message){.node = SLICE_LITERAL("me"), .ltime = denied});
     assert_true(story.core->self->ltime > denied);
@@ -668,7 +672,7 @@ static void test_who_was_cut_off_reports_nobody(void **state)
     hear(&story, MESSAGE_ACK, &(struct message){.seq_no = story.ping_number});
     assert_int_equal(gossip_alive(story.core), 2);
     elapse(&story, 5);
-    /* to learn about the other members */
+    /* The member starts a push/pull to learn about the other members. */
     assert_int_equal(story.called.data[0], MESSAGE_PUSH_PULL);
     story_deinit(&story);
 }
@@ -691,8 +695,8 @@ static void test_a_user_event_is_told_once(void **state)
     story_deinit(&story);
 }
 
-/* When an event drops out of the list of recent events, all events of that age or older count as
- * seen. No event is therefore delivered twice. */
+/* When an event drops out of the list of recent events, all events that are at least as old count
+ * as seen. This ensures that no event is delivered twice. */
 static void test_no_event_is_told_again_after_hundreds_of_others(void **state)
 {
     struct story story;
@@ -783,8 +787,8 @@ static void test_a_response_goes_through_others_and_counts_once(void **state)
     story_deinit(&story);
 }
 
-/* Two members disagree on whether "a" is dead. After a push/pull, neither adopts the other's view:
- * one only suspects "a", and the other probes it. */
+/* Two members disagree on whether "a" is dead. After a push/pull, neither adopts the other's view.
+ * The member that considered "a" alive now only suspects it, and the other member probes "a". */
 static void test_a_push_pull_buries_nobody(void **state)
 {
     struct story story;
@@ -831,15 +835,15 @@ static void test_a_push_pull_that_overtakes_a_goodbye_makes_no_failure_of_it(voi
     hear_alive(&other, "a", 2, 1, "dc1", "id-a");
     hear(&other, MESSAGE_LEAVE, &leave);
     gossip_leave(other.core, other.now_us);
-    /* Both members are named "me". A leaving member does not refute what it hears about that
-     * name. */
+    /* Both `story` and `other` are named "me". A leaving member does not refute messages about its
+     * own name. */
     gossip_leave(story.core, story.now_us);
     gossip_join(other.core, &request);
     gossip_serve(story.core, story.now_us, &from, buffer_slice(&request), &answer);
     hear(&story, MESSAGE_LEAVE, &leave);
     hear_of(&story, MESSAGE_DEAD, "a", 1, "a");
     assert_int_equal(member(&story, "a")->status, GOSSIP_LEFT);
-    /* The Lamport time of the sender's own leave was not adopted either. */
+    /* `story` has not adopted the Lamport time at which `other` left, either. */
     assert_true(story.core->self->ltime < other.core->self->ltime);
     buffer_deinit(&request);
     buffer_deinit(&answer);

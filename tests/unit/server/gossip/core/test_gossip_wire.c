@@ -242,7 +242,8 @@ static void test_what_is_no_message_is_refused(void **state)
         {"compressed by an unknown way", "0982a4416c676f01a342756600"},
         {"compressed without an end", "0982a4416c676f00a3427566a2ffff"},
         {"a code that the table does not have yet", "0982a4416c676f00a3427566a3040300"},
-        {"compressed twice", /* the content is "09 80" */ "0982a4416c676f00a3427566a409000405"},
+        {"compressed twice",
+         /* the content decompresses to "09 80" */ "0982a4416c676f00a3427566a409000405"},
     };
 
     (void)state;

@@ -9,6 +9,7 @@ import pytest
 HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path.insert(0, HERE)
 import loads  # noqa: E402
+import naming  # noqa: E402
 import report  # noqa: E402
 
 DNSPERF = """
@@ -111,3 +112,22 @@ def test_a_missing_consul_is_said_before_anything_is_started(tmp_path):
 def test_the_scripts_of_the_speed_page_run(command, row, tmp_path):
     script, *arguments = command.split()
     assert row in subprocess.check_output([sys.executable, os.path.join(HERE, script), *arguments, "--dir", str(tmp_path)], text=True, timeout=300)
+
+
+@pytest.mark.parametrize("holder, named, writable, expected", [
+    # The former primary stays in DNS after a failover.
+    ([(0, "a"), (20, None), (21, "b")], [(0, "a"), (24, "ab"), (90, "b")], [(0, "a"), (15, ""), (22, "b")], (68, 69, 2)),
+    # The new primary drops out of DNS again, so only its second appearance counts.
+    ([(0, "a"), (20, "b")], [(0, "a"), (20, ""), (22, "b"), (23, ""), (25, "b")], [(0, "a"), (20, ""), (21, "b")], (4, 0, 3)),
+    # The holder does not change. Time before the event does not count.
+    ([(0, "a")], [(0, ""), (5, "a"), (17, ""), (55, "a")], [(0, "a")], (None, 0, 38)),
+])
+def test_the_figures_of_the_primarys_name(holder, named, writable, expected):
+    timelines = [holder] + [[(when, set(members)) for when, members in timeline] for timeline in (named, writable)]
+    assert naming.figures(list(naming.spans(timelines, 10, 100))) == expected
+
+
+def test_the_benchmark_of_the_primarys_name_loads():
+    with open(os.path.join(HERE, "..", "..", "docs", "internals", "performance.md"), encoding="utf-8") as file:
+        report.replace_table(file.read(), "new", "<!-- table: primary-name -->")
+    assert "gossip" in subprocess.check_output([sys.executable, os.path.join(HERE, "primary-name"), "--help"], text=True, timeout=120)

@@ -436,9 +436,10 @@ static void check_answer(const struct node *node, enum name name)
         fail("start: %s answers %s with %s from its saved data, although the servers are reachable",
              node->host->name, names[name], answer_text(answer, text));
     }
-    /* A node that has only just regained contact is covered by the check above. */
-    if (name == NAME_MASTER && site.rule && holder != NULL && answer != ANSWER_FAILURE &&
-        (answer & ~bit_of(holder)) != 0 && view->contact_since != 0 &&
+    /* A node that has only just regained contact is covered by the check above. During a restore,
+     * a follower may have the restored lock before the leader does. */
+    if (name == NAME_MASTER && site.rule && site.restored_at != NEVER && holder != NULL &&
+        answer != ANSWER_FAILURE && (answer & ~bit_of(holder)) != 0 && view->contact_since != 0 &&
         now - view->contact_since > CONVERGENCE && exceeds(CHECK_GUARANTEE, now - holder_since)) {
         fail("guarantee: %s names %s as the primary, although %s holds the lock", node->host->name,
              answer_text(answer, text), holder->host->name);

@@ -106,6 +106,8 @@ struct upstream {
     LIST_HEAD(, upstream_call) calls;
     uv_timer_t timer;
     uint64_t dialled_ms;
+    /* The server that last sent this agent away, or zero if another server has been used since. */
+    struct uuid dismissed_by;
     uint64_t rebalance_ms;
     void (*on_connected)(void *context); /* See upstream_watch. */
     void *on_connected_context;
@@ -222,6 +224,9 @@ static void line_on_up(struct mux_conn *mux_conn)
     log_write(LOG_INFO, LOG_MODULE, "using server: name=%s address=%s:%u", server->name,
               server->address, server->port);
     upstream->line = line;
+    if (!uuid_equal(&upstream->dismissed_by, &line->server)) {
+        upstream->dismissed_by = (struct uuid){{0}};
+    }
     upstream->rebalance_ms = uv_now(upstream->options.loop) + UPSTREAM_REBALANCE_MS +
                              upstream_random(UPSTREAM_REBALANCE_MS / 2);
     upstream_look(upstream, UPSTREAM_IDLE_MS);
@@ -251,9 +256,15 @@ static void line_on_go_away(struct mux_conn *mux_conn, uint32_t reason)
                   reason == MUX_OTHER_DATACENTER ? "the server is in another datacenter"
                                                  : "the server did not accept the handshake");
     }
-    if (server != NULL) {
-        server->retry_ms =
-            now_ms + (reason == MUX_STOPPING ? UPSTREAM_LEFT_MS : UPSTREAM_REFUSED_MS);
+    if (server != NULL && reason == MUX_STOPPING) {
+        /* An agent that came back to this server has reached no other. A long pause would then
+         * delay its clients until Patroni's requests time out. */
+        const bool came_back = uuid_equal(&upstream->dismissed_by, &server->id);
+
+        server->retry_ms = now_ms + (came_back ? UPSTREAM_RETRY_MS_MAX : UPSTREAM_LEFT_MS);
+        upstream->dismissed_by = server->id;
+    } else if (server != NULL) {
+        server->retry_ms = now_ms + UPSTREAM_REFUSED_MS;
     }
     if (reason != MUX_STOPPING) {
         line_end(upstream, line);

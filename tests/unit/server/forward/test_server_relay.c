@@ -363,6 +363,24 @@ static void test_server_without_a_leader_is_left(void **state)
     client_close(&client);
 }
 
+/* An agent avoids a server that has sent it away. If that server is the only one in reach and sends
+ * the agent away again, the pause must be short. */
+static void test_the_only_reachable_server_is_avoided_only_briefly(void **state)
+{
+    struct relay *relay = *state;
+    struct upstream *upstream = relay->upstream;
+
+    relay_know(relay, 0, 1);
+    for (int round = 0; round < 2; round++) {
+        upstream->servers[0].retry_ms = 0;
+        upstream_look(upstream, 0);
+        turn_until(&relay->fixture, upstream->line != NULL);
+        line_on_go_away(upstream->line->mux_conn, MUX_STOPPING);
+        assert_int_equal(upstream->servers[0].retry_ms - uv_now(upstream->options.loop),
+                         round == 0 ? UPSTREAM_LEFT_MS : UPSTREAM_RETRY_MS_MAX);
+    }
+}
+
 static size_t line_count(const struct upstream *upstream)
 {
     const struct line *line;
@@ -540,6 +558,7 @@ int main(void)
         RELAY_TEST(test_requests_wait_for_a_server),
         RELAY_TEST(test_stopping_agent_answers_waiting_queries),
         RELAY_TEST(test_server_without_a_leader_is_left),
+        RELAY_TEST(test_the_only_reachable_server_is_avoided_only_briefly),
         RELAY_TEST(test_agents_spread_anew_now_and_then),
         RELAY_TEST(test_only_a_stalled_connection_is_replaced_after_an_outage),
         RELAY_TEST(test_a_body_is_told_to_come_by_the_server),

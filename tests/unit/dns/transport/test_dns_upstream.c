@@ -684,11 +684,22 @@ static void want_of_descriptors_is_a_failure_for_now(void **state)
 
 /* --- allocation failures --- */
 
+#ifdef __SANITIZE_ADDRESS__
+#include <sanitizer/lsan_interface.h>
+#endif
+
 static atomic_long allocations_left;
 
 static void *scarce_malloc(size_t size)
 {
-    return size > 0 && atomic_fetch_sub(&allocations_left, 1) > 0 ? malloc(size) : NULL;
+    void *data = size > 0 && atomic_fetch_sub(&allocations_left, 1) > 0 ? malloc(size) : NULL;
+
+#if defined(__SANITIZE_ADDRESS__) && ARES_VERSION >= 0x012200
+    /* ares_init_options of c-ares 1.34 leaks a list when an allocation fails. The build with Debian
+     * 12's c-ares still checks this test for leaks. */
+    __lsan_ignore_object(data);
+#endif
+    return data;
 }
 
 static void *scarce_realloc(void *data, size_t size)

@@ -346,6 +346,13 @@ bool replica_is_leader(const struct replica *replica)
     return replica->failure == REPLICA_OK;
 }
 
+bool replica_disk_fails(const struct replica *replica, uint64_t wait_ms)
+{
+    (void)replica;
+    (void)wait_ms;
+    return false;
+}
+
 void replica_leader_address(const struct replica *replica, char *out, size_t out_bytes)
 {
     (void)snprintf(out, out_bytes, "%s", replica->failure == REPLICA_OK ? "127.0.0.1:8300" : "");

@@ -74,6 +74,8 @@ endforeach()
 add_executable(site_sim)
 target_link_libraries(site_sim PRIVATE site)
 add_test(NAME sim_site COMMAND site_sim --seeds 24)
+# In this seed, the agents still list a former server as alive after all servers were rebuilt.
+add_test(NAME sim_site_rebuilt COMMAND site_sim --seed 1097)
 add_test(NAME sim_site_replay COMMAND sh ${CMAKE_CURRENT_SOURCE_DIR}/sim/site/test_replay.sh $<TARGET_FILE:site_sim>)
 
 # gossip_sim tests the gossip protocol by running many members in one process.

@@ -209,9 +209,27 @@ static void sync_merge_node(struct gossip *gossip, struct message *node)
     }
 }
 
+/* Returns true if a push/pull from `from` describes another host, at whose address this pool
+ * already has a live member of the same name. Such a record is no reason to refuse the sender.
+ * After all servers were rebuilt, an agent can still list a former server as alive, because its
+ * successor answers the pings. */
+static bool sync_is_hearsay(struct gossip *gossip, const struct message *node,
+                            const struct gossip_address *from)
+{
+    const struct gossip_peer *known = gossip_member_find(gossip, node->name);
+    struct gossip_address address;
+
+    return from != NULL && known != NULL && known->state == STATE_ALIVE &&
+           gossip_address_from(node->addr, node->port, &address) &&
+           gossip_address_equal(&address, &known->shown.address) &&
+           (from->ip_size != address.ip_size || memcmp(from->ip, address.ip, address.ip_size) != 0);
+}
+
 /* Reads a push/pull message. If `merge` is false, only checks whether the message is acceptable.
- * Returns NULL on success, or the reason for refusing it. */
-static const char *sync_read(struct gossip *gossip, struct slice sync, bool merge)
+ * `from` is the requester's address, or NULL for a response. Returns NULL on success, or the reason
+ * for refusing the message. */
+static const char *sync_read(struct gossip *gossip, struct slice sync,
+                             const struct gossip_address *from, bool merge)
 {
     struct reader reader = reader_from(slice_from(sync.data + 1, sync.size - 1));
     struct message head;
@@ -226,7 +244,8 @@ static const char *sync_read(struct gossip *gossip, struct slice sync, bool merg
         node.node = node.name;
         if (merge) {
             sync_merge_node(gossip, &node);
-        } else if (head.join && node.state == STATE_ALIVE) {
+        } else if (head.join && node.state == STATE_ALIVE &&
+                   !sync_is_hearsay(gossip, &node, from)) {
             const char *reason = gossip_refusal(gossip, &node);
 
             if (reason != NULL) {
@@ -265,12 +284,12 @@ void gossip_serve(struct gossip *gossip, uint64_t now_us, const struct gossip_ad
     if (reason != NULL) {
         gossip_refuse(gossip, SLICE_EMPTY, from, reason);
     } else if (stream.message.data[0] == MESSAGE_PUSH_PULL) {
-        reason = sync_read(gossip, stream.message, false);
+        reason = sync_read(gossip, stream.message, from, false);
         if (reason == NULL) {
             /* Write the response before merging the requester's state. The requester then sees the
              * status that the pool had for it until now. */
             sync_write(gossip, sync_is_join(stream.message), answer);
-            (void)sync_read(gossip, stream.message, true);
+            (void)sync_read(gossip, stream.message, from, true);
         }
     } else if (stream.message.data[0] == MESSAGE_PING) {
         struct reader reader = reader_from(stream.message);
@@ -330,9 +349,9 @@ bool gossip_answer(struct gossip *gossip, uint64_t now_us, struct slice answer, 
     if (reason == NULL && stream.message.data[0] != MESSAGE_PUSH_PULL) {
         reason = answer_read(gossip, stream.message, &refusal);
     } else if (reason == NULL) {
-        reason = sync_read(gossip, stream.message, false);
+        reason = sync_read(gossip, stream.message, NULL, false);
         if (reason == NULL) {
-            (void)sync_read(gossip, stream.message, true);
+            (void)sync_read(gossip, stream.message, NULL, true);
             if (sync_is_join(stream.message)) {
                 gossip_intend(gossip, MESSAGE_JOIN, gossip->self, false);
             }

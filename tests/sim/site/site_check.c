@@ -167,6 +167,23 @@ static unsigned followers_of(const struct node *candidate)
     return set;
 }
 
+/* Returns true if `set` contains a majority of the voters in the configuration of `candidate`. */
+static bool is_quorum(const struct node *candidate, unsigned set)
+{
+    struct replica_peer peers[HOSTS_MAX];
+    const size_t count = replica_peers(candidate->replica, peers, HOSTS_MAX);
+    size_t voters = 0, present = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        voters += peers[i].voter;
+        for (const struct node *node = site.nodes; node < site.databases; node++) {
+            present += peers[i].voter && (set & bit_of(node)) != 0 &&
+                       strcmp(peers[i].name, node->host->name) == 0;
+        }
+    }
+    return present > voters / 2;
+}
+
 static void find_leader(void)
 {
     const struct node *before = leader;
@@ -177,7 +194,7 @@ static void find_leader(void)
         const unsigned set =
             server_works(node) && replica_is_leader(node->replica) ? followers_of(node) : 0;
 
-        if ((size_t)__builtin_popcount(set) > site.server_count / 2) {
+        if ((size_t)__builtin_popcount(set) > site.server_count / 2 && is_quorum(node, set)) {
             leader = node;
             healthy = set;
         }

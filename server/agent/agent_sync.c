@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "server/agent/agent_internal.h"
+#include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/json/catalog_json.h"
 
@@ -384,8 +385,8 @@ static void agent_proposal_settle_service(struct agent *agent,
     const uint64_t now_ms = uv_now(agent->loop);
 
     /* A slow write may have been sent to several servers. */
-    if (service != NULL &&
-        (outcome == AGENT_OUTCOME_FAILED || now_ms - proposal->sent_ms >= AGENT_OVERDUE_MS)) {
+    if (service != NULL && (outcome == AGENT_OUTCOME_FAILED ||
+                            duration_since_ms(proposal->sent_ms, now_ms) >= AGENT_OVERDUE_MS)) {
         service->stray_until_ms = now_ms + AGENT_STRAY_WRITE_MS;
     }
     if (service == NULL || !agent_sync_settle(&service->sync, object->generation, outcome)) {

@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "kv/util/hash.h"
+#include "server/base/duration.h"
 #include "server/http/http.h"
 #include "server/state/command.h"
 
@@ -179,7 +180,7 @@ static uint64_t client_rest_ms(struct client_catalog *catalog, uint64_t now_ms)
     if (repairs == catalog->repairs) {
         return CLIENT_WATCH_CHANGED_MS;
     }
-    const bool soon = now_ms - catalog->repaired_ms <
+    const bool soon = duration_since_ms(catalog->repaired_ms, now_ms) <
                       2 * client_streak_rest_ms(catalog->repair_streak) + CLIENT_WATCH_SOON_MS;
 
     catalog->repairs = repairs;
@@ -201,7 +202,7 @@ static void client_on_watched(void *context, const struct upstream_answer *answe
 {
     struct client_catalog *catalog = context;
     const uint64_t now_ms = uv_now(catalog->again.loop);
-    const uint64_t waited_ms = now_ms - catalog->begun_ms;
+    const uint64_t waited_ms = duration_since_ms(catalog->begun_ms, now_ms);
 
     catalog->watch = NULL;
     if (answer->status != 200) {

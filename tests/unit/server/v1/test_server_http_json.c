@@ -216,7 +216,6 @@ int main(void)
         TEST(depth_is_bounded),
         TEST(size_is_bounded_as_it_arrives),
         cmocka_unit_test(what_is_no_unicode_is_replaced_as_in_go),
-        cmocka_unit_test(what_is_no_unicode_is_replaced_as_in_go),
         cmocka_unit_test(null_decodes_to_zero_values),
     };
 #undef TEST
